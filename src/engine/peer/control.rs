@@ -7,7 +7,6 @@
 
 pub(super) mod permit;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use crate::engine::peer::guard::{
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Link, Peer, kind};
+use crate::engine::peer::missing::unlinked_voters;
 use crate::engine::peer::voter_list::VOTERS_MAX;
 use crate::engine::peer::{MembershipPosition, Standing, Work};
 use crate::id::{NetworkId, NodeId};
@@ -121,21 +121,9 @@ fn has_log(links: &Links, identity: &Identity) -> bool {
 
 /// Returns the voters that this node cannot reach, each with the reason.
 pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
-    let local_name = links.local.name();
-    let names: BTreeSet<_> = links.voters().into_iter().map(|voter| voter.name).collect();
-
-    names
-        .into_iter()
-        .filter(|name| *name != local_name && links.peer_named(name).is_none())
-        .map(|name| {
-            let reason = match links.link_error(&name) {
-                Some(error) => error.to_string(),
-                None => "not connected".into(),
-            };
-            (name, reason)
-        })
-        .take(VOTERS_MAX)
-        .collect()
+    let voters = unlinked_voters(links, links.voter_names()).into_iter();
+    let voters = voters.map(|(name, reason)| (name, reason.to_string()));
+    voters.take(VOTERS_MAX).collect()
 }
 
 /// Returns the response to a stopping voter: this node's work, or else that of its observers.
@@ -164,11 +152,8 @@ async fn report_work(links: &Links) -> Work {
 
 /// Requests a node's work. Returns `None` if the node has left or is unresponsive.
 pub(super) async fn request_work(link: &Link, limit: Duration) -> Option<Work> {
-    let request = link.request(kind::CONTROL, ControlRequest::Work.encode());
-    let response = timeout(limit, request).await.ok()?.ok()?;
-
-    match ControlResponse::decode(&response) {
-        Ok(ControlResponse::Work(work)) => Some(work),
+    match exchange(link, ControlRequest::Work, limit).await? {
+        ControlResponse::Work(work) => Some(work),
         _ => None,
     }
 }
@@ -179,15 +164,9 @@ pub(crate) async fn request_standing(
     voter: NodeId,
     committed: u64,
 ) -> Option<Standing> {
-    let link = links.link(voter)?;
-    let request = link.request(
-        kind::CONTROL,
-        ControlRequest::Standing { committed }.encode(),
-    );
-    let response = timeout(REACTION_TIMEOUT, request).await.ok()?.ok()?;
-
-    match ControlResponse::decode(&response) {
-        Ok(ControlResponse::Standing(standing)) => Some(standing),
+    let message = ControlRequest::Standing { committed };
+    match request(links, voter, message, REACTION_TIMEOUT).await? {
+        ControlResponse::Standing(standing) => Some(standing),
         _ => None,
     }
 }
@@ -240,6 +219,15 @@ pub(super) async fn request(
     limit: Duration,
 ) -> Option<ControlResponse> {
     let link = links.link(voter)?;
+    exchange(&link, message, limit).await
+}
+
+/// Works like [`request`], on a given link.
+pub(super) async fn exchange(
+    link: &Link,
+    message: ControlRequest,
+    limit: Duration,
+) -> Option<ControlResponse> {
     let sending = link.request(kind::CONTROL, message.encode());
     let response = timeout(limit, sending).await.ok()?.ok()?;
     ControlResponse::decode(&response).ok()
@@ -272,9 +260,6 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
         Ok(ControlRequest::Work) if peer.is_voter() => {
             ControlResponse::Work(report_work(links).await)
         }
-        Ok(ControlRequest::Standing { committed }) if links.local.is_voter() && peer.is_voter() => {
-            ControlResponse::Standing(links.local_standing(committed).await)
-        }
         Ok(request) if links.local.is_voter() && peer.is_voter() => {
             handle_voter_request(links, peer, request).await
         }
@@ -304,17 +289,17 @@ async fn handle_voter_request(
     let task_links = links.clone();
     let peer_network = peer.network;
 
-    // Queries return immediately. The other requests change the identity, and are accepted only
+    // Queries return early. The other requests change the identity, and are accepted only
     // once that change is durable.
     let result = match request {
         ControlRequest::State => return ControlResponse::State(local_state(links)),
         ControlRequest::RecordNumbers => return record_numbers(links),
         ControlRequest::Permit { voters } => return permit_response(take_permit(links, &voters)),
+        ControlRequest::Standing { committed } => {
+            return ControlResponse::Standing(links.local_standing(committed).await);
+        }
         // `handle_request` serves these itself.
-        ControlRequest::Unreachable
-        | ControlRequest::Work
-        | ControlRequest::Standing { .. }
-        | ControlRequest::Init { .. } => {
+        ControlRequest::Unreachable | ControlRequest::Work | ControlRequest::Init { .. } => {
             return ControlResponse::Rejected(ProposalRejection::Retry);
         }
         ControlRequest::Propose { proposal, previous } => {
@@ -357,12 +342,10 @@ async fn handle_voter_request(
 
 /// Returns the response to `ControlRequest::RecordNumbers`.
 fn record_numbers(links: &Links) -> ControlResponse {
-    let remembered = match links.local.store() {
-        Some(store) => store.peers_synced(),
-        None => BTreeMap::new(),
-    };
+    let store = links.local.store();
+    let remembered = store.as_ref().map_or_default(|store| store.peers_synced());
     let numbers = AtMost::new(remembered.into_iter().take(RECORD_NUMBERS_MAX).collect());
-    let members_index = links.local.store().map_or(0, |store| store.members_index());
+    let members_index = store.map_or(0, |store| store.members_index());
 
     ControlResponse::RecordNumbers {
         numbers,

@@ -24,6 +24,7 @@ mod identity;
 mod limits;
 mod link;
 mod lookup;
+mod missing;
 mod refusal;
 pub(crate) mod reported_fault;
 mod resolver;

@@ -35,8 +35,9 @@ use super::link::checked::Purpose;
 use super::link::registry::Links;
 use super::link::{CallError, Peer};
 use super::{MembershipPosition, guard};
+use crate::engine::peer::missing::{MissingReason, not_linked_reason, unlinked_voters};
 use crate::id::{NetworkId, NodeId};
-use wait_reason::{FirstStart, MissingReason, WaitReason, not_linked_reason, unreached_voters};
+use wait_reason::{FirstStart, WaitReason};
 
 /// How long a response may take. Accepting a proposal costs two fsyncs, and each retry is a new
 /// proposal, so a timeout that is too short would prevent the bootstrap permanently.
@@ -336,7 +337,7 @@ fn guarded_reason(links: &Links, local: &Identity) -> WaitReason {
     };
 
     WaitReason::Guarded {
-        unreached: unreached_voters(links),
+        unreached: unlinked_voters(links, links.configured_names()),
         first_start,
     }
 }

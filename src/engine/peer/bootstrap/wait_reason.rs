@@ -8,11 +8,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, KEEP_DATA_ADVICE, RECOVERY_ADVICE};
-use crate::engine::peer::contacts::LinkError;
 use crate::engine::peer::guard::{ConfiguredBy, Consent};
-use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::missing::{MissingReason, format_missing, unlinked_voters};
 use crate::engine::peer::voter_list::DEFAULT_NETWORK;
 use crate::id::NodeId;
 
@@ -115,13 +114,6 @@ impl fmt::Display for FirstStart {
     }
 }
 
-fn format_missing(missing: &[(String, MissingReason)]) -> String {
-    let voters = missing
-        .iter()
-        .map(|(name, reason)| format!("{name} ({reason})"));
-    voters.collect::<Vec<_>>().join(", ")
-}
-
 /// Advises a restore only if no voter can have the data, because the restored cluster would
 /// otherwise run beside the old one.
 fn guarded_advice(unreached: &[(String, MissingReason)]) -> String {
@@ -134,27 +126,6 @@ fn guarded_advice(unreached: &[(String, MissingReason)]) -> String {
          are known to be empty: {ALL_EMPTY_ADVICE}",
         format_missing(unreached)
     )
-}
-
-/// Why a particular voter blocks the bootstrap.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MissingReason {
-    #[error("not connected")]
-    NotLinked,
-    #[error(transparent)]
-    Unreachable(LinkError),
-    #[error("does not respond")]
-    Unresponsive,
-    #[error("was started with the voters {}; start every voter with the same list", _0.join(", "))]
-    ListMismatch(Vec<String>),
-    #[error("has a log but no cluster ID; {KEEP_DATA_ADVICE}")]
-    HasLog,
-    #[error("has no data, and starts no cluster by itself; see its log")]
-    Guarded,
-    #[error("is about to bootstrap the cluster")]
-    IsProposer,
-    #[error("{0}")]
-    Rejected(ProposalRejection),
 }
 
 /// Returns the message for quorum loss, when no leader can be elected to replace a voter.
@@ -209,31 +180,10 @@ pub(crate) fn observer_wait_reason(links: &Links, reported: &WaitReason) -> Wait
         return WaitReason::AllEmpty;
     }
 
-    let missing = unreached_voters(links);
+    let missing = unlinked_voters(links, links.configured_names());
     if missing.is_empty() {
         WaitReason::Nothing
     } else {
         WaitReason::MissingVoters(missing)
-    }
-}
-
-/// Returns the other configured voters that are not linked, each with the reason.
-pub(super) fn unreached_voters(links: &Links) -> Vec<(String, MissingReason)> {
-    let local_name = links.local.name();
-    let configured = links.configured_names().into_iter();
-
-    configured
-        .filter(|name| *name != local_name && links.peer_named(name).is_none())
-        .map(|name| {
-            let reason = not_linked_reason(links, &name);
-            (name, reason)
-        })
-        .collect()
-}
-
-pub(super) fn not_linked_reason(links: &Links, voter: &str) -> MissingReason {
-    match links.link_error(voter) {
-        Some(error) => MissingReason::Unreachable(error),
-        None => MissingReason::NotLinked,
     }
 }

@@ -24,6 +24,7 @@ use crate::codec::AtMost;
 use crate::engine::peer::guard::{self, local_guard};
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::missing::format_missing;
 use crate::id::NodeId;
 
 /// How often a permit is renewed.
@@ -61,9 +62,7 @@ pub(super) fn take_permit(links: &Links, voters: &[String]) -> Result<(), String
 
 /// Lists the voters that this node cannot reach, each with the reason.
 pub(crate) fn describe_unreachable(links: &Links) -> String {
-    let voters = unreachable_voters(links).into_iter();
-    let voters = voters.map(|(name, reason)| format!("{name} ({reason})"));
-    voters.collect::<Vec<_>>().join(", ")
+    format_missing(&unreachable_voters(links))
 }
 
 /// Gives a permit to this voter and to all the others, or says what prevents a cluster of `voters`.

@@ -184,7 +184,11 @@ impl Link {
 
     /// Returns whether the process at the other end responds.
     pub(super) async fn ping(&self) -> bool {
-        let response = timeout(PING_TIMEOUT, self.request(kind::PING, Vec::new())).await;
+        self.ping_within(PING_TIMEOUT).await
+    }
+
+    pub(super) async fn ping_within(&self, limit: Duration) -> bool {
+        let response = timeout(limit, self.request(kind::PING, Vec::new())).await;
         matches!(response, Ok(Ok(_)))
     }
 

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
-
-use crate::engine::peer::link::{Link, kind};
+use crate::engine::peer::link::Link;
 
 /// How often an otherwise idle link reports that this voter's log has grown.
 const SYNC_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +21,7 @@ pub(in crate::engine::peer) async fn run_sync_reports(link: Arc<Link>) {
             tokio::time::sleep(SYNC_REPORT_INTERVAL).await;
             if link.sync_tracker.has_unreported() {
                 // The transport closes an unresponsive link, so the result can be ignored.
-                let _ = timeout(REPORT_TIMEOUT, link.request(kind::PING, Vec::new())).await;
+                link.ping_within(REPORT_TIMEOUT).await;
             }
         }
     };

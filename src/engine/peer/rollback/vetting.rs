@@ -22,9 +22,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::own_disk::{check_own_membership, is_own_disk_current};
-use crate::engine::peer::control::{ControlRequest, ControlResponse};
+use crate::engine::peer::control::{self, ControlRequest, ControlResponse};
 use crate::engine::peer::link::registry::Links;
-use crate::engine::peer::link::{Link, code, kind};
+use crate::engine::peer::link::{Link, code};
 use crate::id::NodeId;
 
 /// How long one request may take. It matches the handshake timeout.
@@ -125,12 +125,11 @@ async fn consult(links: &Arc<Links>, name: &str) -> Option<RecordNumbers> {
 /// Requests the numbers that the peer remembers, and checks this voter and all linked voters
 /// against them. Returns `None` if the peer does not respond.
 async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
-    let request = link.request(kind::CONTROL, ControlRequest::RecordNumbers.encode());
-    let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()?;
-    let Ok(ControlResponse::RecordNumbers {
+    let response = control::exchange(link, ControlRequest::RecordNumbers, RESPONSE_TIMEOUT).await?;
+    let ControlResponse::RecordNumbers {
         numbers,
         members_index,
-    }) = ControlResponse::decode(&response)
+    } = response
     else {
         return None;
     };
@@ -157,11 +156,10 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
 /// If the log has not reached it, this closes the link and records the number, so that later
 /// handshakes refuse the peer.
 async fn has_reached(links: &Links, link: &Link, expected: u64) -> Option<bool> {
-    if link.sync_tracker.max_received() < expected {
-        // The peer may have written the record after it sent its last frame on this link. The
-        // response to a ping carries its current number.
-        let ping = timeout(RESPONSE_TIMEOUT, link.request(kind::PING, Vec::new()));
-        ping.await.ok()?.ok()?;
+    // The peer may have written the record after it sent its last frame on this link. The response
+    // to a ping carries its current number.
+    if link.sync_tracker.max_received() < expected && !link.ping_within(RESPONSE_TIMEOUT).await {
+        return None;
     }
 
     let has_reached = link.sync_tracker.max_received() >= expected;

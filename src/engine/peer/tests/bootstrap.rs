@@ -6,12 +6,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::super::bootstrap::wait_reason::{MissingReason, WaitReason};
+use super::super::bootstrap::wait_reason::WaitReason;
 use super::super::bootstrap::{BootstrapError, BootstrapOutcome, InitialMembership, invite, run};
 use super::super::control::{ControlRequest, ControlResponse};
 use super::super::guard::Consent;
 use super::super::identity::{NetworkProposal, ProposalRejection};
 use super::super::link::kind;
+use super::super::missing::MissingReason;
 use super::*;
 
 /// A voter process that is bootstrapping or has joined a cluster.
