@@ -99,26 +99,29 @@ impl Secret {
     /// server.
     #[doc(hidden)]
     pub fn api_authority_seed(&self, network: &str) -> [u8; 32] {
-        let parts = [&*self.bytes, network.as_bytes()];
-        blake3::derive_key("raft-once API authority v1", &length_prefixed(&parts))
+        self.cluster_key("raft-once API authority v1", network)
     }
 
     /// Derives the key with which voters prove to each other that they hold the secret.
     pub(crate) fn voter_proof_key(&self, network: &str) -> [u8; 32] {
-        let parts = [&*self.bytes, network.as_bytes()];
-        blake3::derive_key("raft-once voter admission key v1", &length_prefixed(&parts))
+        self.cluster_key("raft-once voter admission key v1", network)
     }
 
     /// Derives the key of observers that hold the secret. Ticket keys are derived from it in turn.
     pub(crate) fn observer_key(&self, network: &str) -> [u8; 32] {
-        let parts = [&*self.bytes, network.as_bytes()];
-        blake3::derive_key("raft-once observer key v1", &length_prefixed(&parts))
+        self.cluster_key("raft-once observer key v1", network)
     }
 
     /// Derives the key of tickets with this encoded scope. It reveals neither the secret, a voter's
     /// key, nor the key of another scope.
     pub(crate) fn ticket_key(&self, network: &str, scope: &[u8]) -> [u8; 32] {
         ticket_key(&self.observer_key(network), scope)
+    }
+
+    /// Derives the key that a whole cluster uses for the purpose that `context` names.
+    fn cluster_key(&self, context: &str, network: &str) -> [u8; 32] {
+        let parts = [&*self.bytes, network.as_bytes()];
+        blake3::derive_key(context, &length_prefixed(&parts))
     }
 }
 
