@@ -374,11 +374,7 @@ fn accept_invitation(
 
     // A voter that has already joined this cluster accepts the invitation again, which makes it
     // idempotent.
-    if identity.network == Some(network) {
-        Ok(())
-    } else {
-        Err(ProposalRejection::Retry)
-    }
+    (identity.network == Some(network)).ok_or(ProposalRejection::Retry)
 }
 
 /// Records that the sender's cluster has removed this voter by the membership entry at `position`.

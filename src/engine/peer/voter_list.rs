@@ -92,10 +92,8 @@ pub enum VoterListError {
 debug_is_display!(VoterListError);
 
 pub(crate) fn check_network_name(name: &str) -> Result<(), VoterListError> {
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) {
-        return Ok(());
-    }
-    Err(VoterListError::NetworkName {
+    let has_valid_length = (1..=NAME_BYTES_MAX).contains(&name.len());
+    has_valid_length.ok_or_else(|| VoterListError::NetworkName {
         name: name.to_owned(),
         bytes_max: NAME_BYTES_MAX,
     })

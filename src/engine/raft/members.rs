@@ -419,11 +419,8 @@ async fn wait_until_committed(
     applied.ok().flatten().ok_or(WriteError::Indeterminate)?;
 
     let metrics = raft.core.metrics().borrow_watched().clone();
-    if metrics.membership_config.log_id().as_ref().map(position) == members.at {
-        Ok(())
-    } else {
-        Err(WriteError::NotLeader.into())
-    }
+    let is_latest = metrics.membership_config.log_id().as_ref().map(position) == members.at;
+    is_latest.ok_or(WriteError::NotLeader.into())
 }
 
 /// Checks that the change is safe to start. If a remaining voter is unresponsive, the other
@@ -444,22 +441,15 @@ async fn check_availability(
     let remaining = voters.iter().map(|voter| voter.id);
     let remaining = remaining.filter(|voter| members.is_voter(*voter));
     let remaining: Vec<NodeId> = remaining.collect();
-    let pings = remaining
-        .iter()
-        .map(|voter| is_member_responsive(raft, *voter));
-    let are_up = join_all(pings).await;
-    let up = remaining.iter().zip(are_up).filter(|(_, is_up)| *is_up);
-    let up: BTreeSet<NodeId> = up.map(|(voter, _)| *voter).collect();
+    let ping = async |id: &NodeId| is_member_responsive(raft, *id).await.then_some(*id);
+    let responses = join_all(remaining.iter().map(ping)).await;
+    let up: BTreeSet<NodeId> = responses.into_iter().flatten().collect();
 
     let ids: BTreeSet<NodeId> = voters.iter().map(|voter| voter.id).collect();
     let has_new_quorum = ids.intersection(&up).count() > ids.len() / 2;
     let has_joint_quorum = has_new_quorum && members.is_quorum(|id| up.contains(id));
     let are_all_up = up.len() == remaining.len();
-    if are_all_up || has_joint_quorum {
-        Ok(())
-    } else {
-        Err(MembersRefused::NoMajority)
-    }
+    (are_all_up || has_joint_quorum).ok_or(MembersRefused::NoMajority)
 }
 
 /// Checks that the voters that are not yet learners may join. Only each of them knows whether its
@@ -476,11 +466,8 @@ async fn check_new_voters(
     });
 
     let blocked: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-    if blocked.is_empty() {
-        Ok(())
-    } else {
-        Err(MembersRefused::NoAnswer { voters: blocked })
-    }
+    let may_all_join = blocked.is_empty();
+    may_all_join.ok_or(MembersRefused::NoAnswer { voters: blocked })
 }
 
 /// Returns the members that lag by at least `LAG_MAX` entries, with their lag. `None` means that a

@@ -201,11 +201,7 @@ impl TicketScope {
     }
 
     fn allows_permission(&self, required: Permission) -> Result<(), Denied> {
-        if required <= self.permission {
-            Ok(())
-        } else {
-            Err(Denied::Permission(required))
-        }
+        (required <= self.permission).ok_or(Denied::Permission(required))
     }
 }
 

@@ -77,11 +77,7 @@ pub(super) async fn permit_all(links: &Links, voters: &[String]) -> Result<(), S
     });
     let obstacles: Vec<String> = join_all(requests).await.into_iter().flatten().collect();
 
-    if obstacles.is_empty() {
-        Ok(())
-    } else {
-        Err(obstacles.join("; "))
-    }
+    obstacles.is_empty().ok_or_else(|| obstacles.join("; "))
 }
 
 /// Sends `Init` or `Permit` to a voter, and returns the obstacle that it reports.

@@ -54,12 +54,9 @@ pub(crate) struct VoterInfo {
 impl PeerInfo {
     /// Checks that the node claims the role that it authenticated as.
     fn check(&self, kind: ProofKind) -> Result<(), Refusal> {
-        match (kind, self.voter.is_some()) {
-            (ProofKind::Voter, true) | (ProofKind::Observer, false) => Ok(()),
-            _ => Err(Refusal::Malformed(
-                "the claimed role does not match the proof".into(),
-            )),
-        }
+        let is_consistent = self.voter.is_some() == (kind == ProofKind::Voter);
+        is_consistent
+            .ok_or_else(|| Refusal::Malformed("the claimed role does not match the proof".into()))
     }
 }
 

@@ -97,11 +97,7 @@ impl Peer {
         } else {
             FLOOR
         };
-        if self.level >= required {
-            return Ok(());
-        }
-
-        Err(Refusal::UnknownVersion {
+        (self.level >= required).ok_or(Refusal::UnknownVersion {
             found: self.level as u8,
             supported: required as u8,
         })
