@@ -12,11 +12,11 @@ use crate::engine::transport::{Closed, Connection};
 
 /// The reason that goes with [`code::STALE_DISK`], followed by the number. It is part of the
 /// protocol.
-pub(in crate::engine::peer) const STALE_DISK_REASON: &str =
+pub(crate) const STALE_DISK_REASON: &str =
     "the refused voter's disk is an old copy, which lacks record ";
 
 /// Refuses a voter that presents a lower record number than this one remembers of it.
-pub(in crate::engine::peer) fn check_peer_disk(
+pub(crate) fn check_peer_disk(
     links: &Links,
     voter: &VoterInfo,
     incarnation: u64,
@@ -43,13 +43,13 @@ pub(in crate::engine::peer) fn check_peer_disk(
 ///
 /// The refused voter may have no other way to learn the number, because it may never dial this
 /// voter. A copy from before the cluster grew is an example.
-pub(in crate::engine::peer) fn refuse_stale_disk(connection: &dyn Connection, expected: u64) {
+pub(crate) fn refuse_stale_disk(connection: &dyn Connection, expected: u64) {
     connection.close(code::STALE_DISK, &format!("{STALE_DISK_REASON}{expected}"));
 }
 
 /// Retires this voter if the peer has closed `link` by [`refuse_stale_disk`], and its own log
 /// confirms the refusal.
-pub(in crate::engine::peer) fn check_refusal(links: &Links, link: &Link, closed: &Closed) {
+pub(crate) fn check_refusal(links: &Links, link: &Link, closed: &Closed) {
     let is_refused_as_stale = closed.by_peer && closed.code == Some(code::STALE_DISK);
     if !link.is_between_voters() || !is_refused_as_stale {
         return;

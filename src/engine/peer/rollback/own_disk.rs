@@ -12,7 +12,7 @@ use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::retirement::Retirement;
 
 /// Returns whether this voter's log has reached record `expected`, and retires the voter if not.
-pub(in crate::engine::peer) fn is_own_disk_current(links: &Links, expected: u64) -> bool {
+pub(crate) fn is_own_disk_current(links: &Links, expected: u64) -> bool {
     let is_current = links
         .local
         .store()

@@ -15,7 +15,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// Followers rarely send each other anything. Without these reports, a follower would remember an
 /// outdated number, and could form a quorum with a rolled-back disk.
-pub(in crate::engine::peer) async fn run_sync_reports(link: Arc<Link>) {
+pub(crate) async fn run_sync_reports(link: Arc<Link>) {
     let report = async {
         loop {
             tokio::time::sleep(SYNC_REPORT_INTERVAL).await;

@@ -38,7 +38,7 @@ const ROUND_TRIPS: u32 = 4;
 type RecordNumbers = BTreeMap<NodeId, u64>;
 
 /// Opens `link` for requests, or closes it.
-pub(in crate::engine::peer) async fn run_vetting(links: Arc<Links>, link: Arc<Link>) {
+pub(crate) async fn run_vetting(links: Arc<Links>, link: Arc<Link>) {
     let is_peer_current = vet(&links, &link).await == Some(true);
 
     // The same responses may have shown that this voter's own disk is an old copy.

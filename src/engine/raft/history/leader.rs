@@ -39,7 +39,7 @@ const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
 type LeaderEpoch = (u64, NodeId, u64);
 
 /// What a follower remembers between its checks of the leader.
-pub(in crate::engine::raft) struct HistoryCheck {
+pub(crate) struct HistoryCheck {
     /// The state's position at startup. After a crash it can be ahead of the log's commit record.
     applied_at_start: Option<LogPosition>,
     /// The latest leader or candidate. The cell is set once its log has agreed with this one.
@@ -56,7 +56,7 @@ enum Unconfirmed {
 }
 
 impl HistoryCheck {
-    pub(in crate::engine::raft) fn new(applied_at_start: Option<LogPosition>) -> Self {
+    pub(crate) fn new(applied_at_start: Option<LogPosition>) -> Self {
         Self {
             applied_at_start,
             compared: Mutex::default(),
@@ -80,7 +80,7 @@ fn committed(raft: &Raft) -> Option<LogPosition> {
 
 /// Returns whether openraft would follow `leader`. Only such a leader is checked, because an
 /// earlier one may legitimately lack committed entries.
-pub(in crate::engine::raft) fn is_current(raft: &Raft, leader: Vote) -> bool {
+pub(crate) fn is_current(raft: &Raft, leader: Vote) -> bool {
     let is_superseded = |own: Vote| own.term > leader.term || are_rivals(own, leader);
     !raft.log.vote().is_some_and(is_superseded)
 }
@@ -92,7 +92,7 @@ fn are_rivals(a: Vote, b: Vote) -> bool {
 
 /// If this voter follows another leader of the same term, returns a vote that deposes `leader`.
 /// Otherwise the two would reject each other indefinitely, and never compare their logs.
-pub(in crate::engine::raft) fn deposing_vote(raft: &Raft, leader: Vote) -> Option<Vote> {
+pub(crate) fn deposing_vote(raft: &Raft, leader: Vote) -> Option<Vote> {
     let own = raft.log.vote().filter(|own| are_rivals(*own, leader))?;
     Some(Vote {
         term: own.term + 1,
@@ -111,7 +111,7 @@ fn fit_one_log(a: LogPosition, b: LogPosition) -> bool {
 }
 
 /// Checks positions in the log of `leader`. Returns `false` if this voter has retired.
-pub(in crate::engine::raft) fn check_positions(
+pub(crate) fn check_positions(
     raft: &Raft,
     leader: Vote,
     mut positions: impl Iterator<Item = LogPosition>,
@@ -132,7 +132,7 @@ pub(in crate::engine::raft) fn check_positions(
 
 /// Compares this voter's log with that of `leader`, unless it has already. Returns whether this
 /// voter may accept its entries.
-pub(in crate::engine::raft) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
+pub(crate) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
     if !is_current(raft, leader) {
         return true;
     }
@@ -146,7 +146,7 @@ pub(in crate::engine::raft) async fn check_entries(raft: &Raft, leader: Vote) ->
 }
 
 /// Begins the comparison with a candidate, so that its first entries need not wait for it.
-pub(in crate::engine::raft) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
+pub(crate) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
     let task_raft = raft.clone();
     raft.links.context.spawn(async move {
         let _ = compare_once(&task_raft, candidate).await;
@@ -200,7 +200,7 @@ async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
 }
 
 /// Describes this voter's log from index `from` on. Returns `None` if the voter is stopping.
-pub(in crate::engine::raft) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
+pub(crate) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
     // Read the end of the log before the vote. The vote changes before a later leader can truncate
     // this log, so a truncated log is never reported as a leader's.
     let last = raft.log.last();

@@ -7,7 +7,7 @@ use crate::engine::storage::{LogPosition, SnapshotComparison, Vote};
 
 /// Returns whether the current `leader`'s snapshot at `at` may be installed, given how its rows
 /// compare with this voter's. Retires the voter if the two have diverged.
-pub(in crate::engine::raft) fn check_snapshot(
+pub(crate) fn check_snapshot(
     raft: &Raft,
     leader: Vote,
     at: LogPosition,
