@@ -1,25 +1,19 @@
 //! The storage's poison flag. A failure is permanent for the life of the process.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::error::StorageError;
 
-/// Invariant: `failure` is set at most once, and before `changed` notifies any waiter.
+/// Invariant: `failure` is set at most once, and before `failed` is canceled.
+#[derive(Default)]
 pub(super) struct Health {
     failure: OnceLock<StorageError>,
-    changed: watch::Sender<bool>,
+    failed: CancellationToken,
 }
 
 impl Health {
-    pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self {
-            failure: OnceLock::new(),
-            changed: watch::Sender::new(false),
-        })
-    }
-
     /// Records a failure and returns the first one that was recorded.
     pub(super) fn poison(&self, reason: &str) -> StorageError {
         self.fail(StorageError::Poisoned(reason.into()))
@@ -31,7 +25,7 @@ impl Health {
             tracing::error!(reason = %error, "the storage has failed permanently");
             error
         });
-        self.changed.send_replace(true);
+        self.failed.cancel();
         failure.clone()
     }
 
@@ -48,15 +42,8 @@ impl Health {
 
     /// Waits until the storage is poisoned.
     pub(super) async fn wait_for_failure(&self) -> StorageError {
-        let mut changed = self.changed.subscribe();
-        loop {
-            if let Some(failure) = self.failure() {
-                return failure;
-            }
-            if changed.changed().await.is_err() {
-                // Unreachable, because `self` owns the sender.
-                std::future::pending::<()>().await;
-            }
-        }
+        self.failed.cancelled().await;
+        self.failure()
+            .expect("the failure is set before its signal")
     }
 }

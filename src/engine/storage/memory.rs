@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use super::disk::{Disk, DiskFile};
 
@@ -14,25 +14,19 @@ pub(crate) struct MemoryDisk {
     files: Mutex<BTreeMap<String, MemoryFile>>,
 }
 
-impl MemoryDisk {
-    fn files(&self) -> MutexGuard<'_, BTreeMap<String, MemoryFile>> {
-        lock(&self.files)
-    }
-}
-
 impl Disk for MemoryDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.files().keys().cloned().collect())
+        Ok(lock(&self.files).keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let mut files = self.files();
+        let mut files = lock(&self.files);
         let file = files.entry(name.to_owned()).or_default();
         Ok(Box::new(file.clone()))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut files = self.files();
+        let mut files = lock(&self.files);
         let file = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         files.insert(to.to_owned(), file);
         Ok(())
@@ -40,7 +34,9 @@ impl Disk for MemoryDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         // The binding frees the contents only after the lock is released.
-        let _removed = self.files().remove(name).ok_or(io::ErrorKind::NotFound)?;
+        let _removed = lock(&self.files)
+            .remove(name)
+            .ok_or(io::ErrorKind::NotFound)?;
         Ok(())
     }
 
@@ -55,12 +51,6 @@ impl Disk for MemoryDisk {
 
 #[derive(Clone, Debug, Default)]
 struct MemoryFile(Arc<RwLock<Vec<u8>>>);
-
-impl MemoryFile {
-    fn modify<R>(&self, modify: impl FnOnce(&mut Vec<u8>) -> R) -> R {
-        modify(&mut write(&self.0))
-    }
-}
 
 impl DiskFile for MemoryFile {
     fn len(&self) -> io::Result<u64> {
@@ -79,17 +69,16 @@ impl DiskFile for MemoryFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let from = offset as usize;
         let to = from + bytes.len();
-        self.modify(|contents| {
-            if contents.len() < to {
-                contents.resize(to, 0);
-            }
-            contents[from..to].copy_from_slice(bytes);
-        });
+        let mut contents = write(&self.0);
+        if contents.len() < to {
+            contents.resize(to, 0);
+        }
+        contents[from..to].copy_from_slice(bytes);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.modify(|contents| contents.resize(len as usize, 0));
+        write(&self.0).resize(len as usize, 0);
         Ok(())
     }
 

@@ -65,7 +65,7 @@ const EPHEMERAL: [(i64, &str); 3] = [
 ];
 
 /// Returns the name of the directory's file system if other machines may share it.
-pub(super) fn network_type(dir: &Path) -> io::Result<Option<String>> {
+pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
     let kind = magic_number(dir)?;
     if kind == FUSE {
         return Ok(fuse_mount(dir).and_then(remote_driver));

@@ -9,7 +9,7 @@ use rustix::fs::{StatFs, statfs};
 const MNT_LOCAL: u32 = 0x1000;
 
 /// Returns the name of the directory's file system if other machines may share it.
-pub(super) fn network_type(dir: &Path) -> io::Result<Option<String>> {
+pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
     let file_system = statfs(dir)?;
     let is_local = file_system.f_flags & MNT_LOCAL != 0;
     Ok((!is_local).then(|| type_name(&file_system)))

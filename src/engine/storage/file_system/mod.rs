@@ -7,7 +7,6 @@ mod macos;
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 mod unknown;
 
-use std::io;
 use std::path::Path;
 
 #[cfg(target_os = "linux")]
@@ -20,9 +19,7 @@ use unknown as system;
 const CONTAINER_DESCRIPTION: &str = "of a container";
 
 /// Returns the name of the directory's file system if other machines may share it.
-pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
-    system::network_type(dir)
-}
+pub use system::network_type;
 
 /// Describes the directory's file system if its contents are lost with the container or on reboot.
 /// In a new container the directory does not exist yet, so its nearest existing ancestor is

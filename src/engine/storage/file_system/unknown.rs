@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-pub(super) fn network_type(_: &Path) -> io::Result<Option<String>> {
+pub fn network_type(_: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 

@@ -20,7 +20,7 @@ pub(super) struct SharedLog {
     state: Mutex<LogInner>,
     /// Wakes the writer when a caller waits or the log is closed.
     changed: Notify,
-    pub(super) health: Arc<Health>,
+    pub(super) health: Health,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) fsync_latency: FsyncLatency,
     cache_bytes_max: u64,
@@ -45,7 +45,7 @@ impl SharedLog {
                 is_closed: false,
             }),
             changed: Notify::new(),
-            health: Health::new(),
+            health: Health::default(),
             metrics: config.metrics.clone(),
             fsync_latency: FsyncLatency::default(),
             cache_bytes_max: config.cache_bytes_max,

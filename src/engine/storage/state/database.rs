@@ -46,7 +46,7 @@ pub(super) struct StateDatabase {
     pub(super) last_checked_bytes: AtomicU64,
     /// About how many bytes of rows this process has written to redb.
     pub(super) flushed_bytes: AtomicU64,
-    pub(super) health: Arc<Health>,
+    pub(super) health: Health,
 
     /// Identifies this process as the source of snapshot pages. Random, and new after each start.
     pub(super) id: u64,
@@ -113,9 +113,7 @@ impl StateDatabase {
         };
 
         // redb may panic on a corrupt file.
-        let result = catch_unwind(AssertUnwindSafe(open));
-        let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
-        let (stored, database, format) = result.map_err(to_open_error)?;
+        let (stored, database, format) = catch_panic(open).map_err(to_open_error)?;
 
         match format.as_deref() {
             Some(&[found]) if u32::from(found) <= LEVEL => {}
@@ -141,7 +139,7 @@ impl StateDatabase {
             file,
             last_checked_bytes: AtomicU64::new(0),
             flushed_bytes: AtomicU64::new(0),
-            health: Health::new(),
+            health: Health::default(),
             id: disk.random_id(),
             disk: disk.clone(),
             pinned_versions: Mutex::default(),
@@ -362,8 +360,7 @@ impl StateDatabase {
             return Err(StorageError::Closed);
         }
 
-        let result = catch_unwind(AssertUnwindSafe(operation));
-        let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
+        let result = catch_panic(operation);
 
         // redb reports success if a write fails within a read.
         let result = self.file.check().map_err(Error::Io).and(result);
@@ -390,6 +387,12 @@ impl Drop for StateDatabase {
     fn drop(&mut self) {
         self.file.close();
     }
+}
+
+/// Runs `operation`, and reports a panic of redb as corruption.
+fn catch_panic<T>(operation: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    let result = catch_unwind(AssertUnwindSafe(operation));
+    result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())))
 }
 
 /// Returns whether a page failed its checksum, or lies beyond the end of a truncated file.
