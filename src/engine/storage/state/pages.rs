@@ -15,7 +15,7 @@ use super::layout;
 use super::page_file::PageFile;
 use super::stored::StoredRows;
 use super::tables::{
-    BATCHES, BytesTable, INCOMING, MEMBERSHIP, META, StoredRowVisitor, TRANSFER, batch_keys,
+    BATCHES, Bytes, BytesTable, INCOMING, MEMBERSHIP, META, StoredRowVisitor, TRANSFER, batch_keys,
     decode, encode, encode_batch, raise_format, split_row,
 };
 use crate::codec::{Decode, Encode, MalformedError, versioned};
@@ -144,7 +144,7 @@ pub(super) struct SnapshotId {
     pub(super) at: LogPosition,
 }
 
-type Batches = ReadOnlyTable<u64, &'static [u8]>;
+type Batches = ReadOnlyTable<u64, Bytes>;
 
 /// Reads the page that `request` names. Returns `None` if the follower has all pages.
 ///
@@ -384,7 +384,7 @@ fn stage_rows(incoming: &mut BytesTable<'_>, mut rows: &[(Vec<u8>, Vec<u8>)]) ->
 
 /// Reads the progress of the transfer that is being staged, if any.
 pub(super) fn read_transfer(
-    meta: &impl ReadableTable<&'static str, &'static [u8]>,
+    meta: &impl ReadableTable<&'static str, Bytes>,
 ) -> Result<Option<Transfer>, Error> {
     let transfer = meta.get(TRANSFER)?;
     transfer

@@ -3,6 +3,7 @@
 use redb::{Error, ReadableTable, Table};
 
 use super::StateConfig;
+use super::tables::Bytes;
 
 /// The change index takes at most the file's size divided by this. A follower that lags further
 /// lacks so much of the state that a full snapshot costs only a few times more.
@@ -23,7 +24,7 @@ impl IndexSize {
     /// batch, which gives the applied position, and all batches from `pinned` on.
     pub(super) fn prune(
         &mut self,
-        batches: &mut Table<u64, &'static [u8]>,
+        batches: &mut Table<u64, Bytes>,
         config: &StateConfig,
         file_bytes: u64,
         pinned: Option<u64>,
@@ -60,7 +61,7 @@ fn allocated_bytes(batch: &[u8]) -> u64 {
     batch.len().next_power_of_two() as u64
 }
 
-fn measure(batches: &Table<u64, &'static [u8]>) -> Result<u64, Error> {
+fn measure(batches: &Table<u64, Bytes>) -> Result<u64, Error> {
     batches
         .iter()?
         .map(|batch| Ok(allocated_bytes(batch?.1.value())))

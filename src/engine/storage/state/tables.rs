@@ -12,16 +12,16 @@ pub(super) type Bytes = &'static [u8];
 pub(super) type BytesTable<'a> = Table<'a, Bytes, Bytes>;
 
 /// The plain rows. Key -> the version at which the row last changed, and its value.
-pub(super) const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
+pub(super) const ROWS: TableDefinition<Bytes, Bytes> = TableDefinition::new("rows");
 /// The [compact](super::compact) rows. The tables exist only if `COMPACT_TOTALS` does.
-pub(super) const INDEX: TableDefinition<&[u8], &[u8]> = TableDefinition::new("index");
-pub(super) const HEAP: TableDefinition<&[u8], &[u8]> = TableDefinition::new("heap");
+pub(super) const INDEX: TableDefinition<Bytes, Bytes> = TableDefinition::new("index");
+pub(super) const HEAP: TableDefinition<Bytes, Bytes> = TableDefinition::new("heap");
 /// The change index. Version -> the batch that ends there: the term of its last entry, and the keys
 /// that it changed. The last batch gives the applied position.
-pub(super) const BATCHES: TableDefinition<u64, &[u8]> = TableDefinition::new("batches");
-pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+pub(super) const BATCHES: TableDefinition<u64, Bytes> = TableDefinition::new("batches");
+pub(super) const META: TableDefinition<&str, Bytes> = TableDefinition::new("meta");
 /// The staged rows of an incoming snapshot. An empty value is a tombstone.
-pub(super) const INCOMING: TableDefinition<&[u8], &[u8]> = TableDefinition::new("incoming");
+pub(super) const INCOMING: TableDefinition<Bytes, Bytes> = TableDefinition::new("incoming");
 
 /// Keys in [`META`]. `TRANSFER` holds the progress of the snapshot in [`INCOMING`].
 pub(super) const MEMBERSHIP: &str = "membership";
@@ -98,8 +98,8 @@ pub(super) fn create_tables(database: &Database) -> Result<(), Error> {
 
 /// Reads the applied position and membership.
 pub(super) fn read_applied(
-    batches: &impl ReadableTable<u64, &'static [u8]>,
-    meta: &impl ReadableTable<&'static str, &'static [u8]>,
+    batches: &impl ReadableTable<u64, Bytes>,
+    meta: &impl ReadableTable<&'static str, Bytes>,
 ) -> Result<AppliedTo, Error> {
     let at = match batches.last()? {
         None => None,

@@ -53,11 +53,7 @@ impl Rows for StateWriter {
         next.is_some_and(|(key, _)| key.starts_with(prefix)) || self.base.may_contain(prefix)
     }
 
-    fn scan(
-        &self,
-        range: &KeyRange,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageError> {
+    fn scan(&self, range: &KeyRange, visit: &mut RowVisitor<'_>) -> Result<(), StorageError> {
         let below = |visitor: &mut RowVisitor<'_>| self.base.scan(range, visitor);
         let changes = self.changes.range::<Vec<u8>, _>(&range.start..);
         let changes = changes.map(|(key, value)| (key.as_slice(), value.as_deref()));
