@@ -160,6 +160,8 @@ pub(crate) enum RebindDue {
     Now,
 }
 
+pub(crate) type DialResult = Result<Arc<dyn Connection>, TransportError>;
+
 /// A node's network endpoint.
 pub(crate) trait Transport: Send + Sync + 'static {
     fn local_key(&self) -> PeerKey;
@@ -175,19 +177,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
 
     /// Connects to `addr`, and fails unless the remote holds the key `peer`. It may instead reach
     /// a holder of that key by the relay, or by the path of an earlier connection.
-    fn dial(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>>;
+    fn dial(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult>;
 
     /// Works like [`dial`](Self::dial), but reaches only the process that listens at `addr`. The
     /// default suits a transport that knows no other paths.
-    fn dial_direct(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial_direct(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         self.dial(peer, addr)
     }
 

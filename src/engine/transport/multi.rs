@@ -9,7 +9,9 @@ use futures::future::{BoxFuture, join_all, select_all};
 use super::quic::IrohTransport;
 use super::quic_endpoint::EndpointConfig;
 use super::relay::Relay;
-use super::{Connection, LinkConfig, PeerKey, RebindDue, RelayUrl, Transport, TransportError};
+use super::{
+    Connection, DialResult, LinkConfig, PeerKey, RebindDue, RelayUrl, Transport, TransportError,
+};
 
 /// A transport on several addresses. A host name may resolve to several, of which a remote node may
 /// know or reach only one.
@@ -20,11 +22,10 @@ pub(crate) struct MultiTransport {
 }
 
 impl MultiTransport {
-    /// Binds all of the addresses, or none.
+    /// Binds all of the addresses, or none. There must be at least one.
     pub(crate) async fn bind(
         seed: [u8; 32],
-        first: SocketAddr,
-        others: &[SocketAddr],
+        addrs: &[SocketAddr],
         config: LinkConfig,
         relay: Option<RelayUrl>,
     ) -> Result<Self, TransportError> {
@@ -32,13 +33,12 @@ impl MultiTransport {
             sockets: Vec::new(),
             accept_count: AtomicUsize::new(0),
         };
-        let addrs = [&[first], others].concat();
 
         if let Some(url) = relay {
             // A relay delivers to one connection per key, so all sockets share one endpoint.
             let endpoint_config = EndpointConfig {
                 seed,
-                addrs,
+                addrs: addrs.to_vec(),
                 link: config,
                 relay: Some(Arc::new(Relay::new(url).await?)),
             };
@@ -47,7 +47,7 @@ impl MultiTransport {
             return Ok(this);
         }
 
-        for addr in addrs {
+        for &addr in addrs {
             match IrohTransport::bind(seed, addr, config).await {
                 Ok(socket) => this.sockets.push(socket),
                 Err(error) => {
@@ -106,19 +106,11 @@ impl Transport for MultiTransport {
         self.sockets[0].has_relay()
     }
 
-    fn dial(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         self.socket_for(addr).dial(peer, addr)
     }
 
-    fn dial_direct(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial_direct(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         self.socket_for(addr).dial_direct(peer, addr)
     }
 
@@ -169,8 +161,7 @@ mod tests {
             .iter()
             .map(|ip| SocketAddr::new(ip.parse().unwrap(), 0))
             .collect();
-        let bound =
-            MultiTransport::bind([n; 32], addrs[0], &addrs[1..], LinkConfig::default(), None);
+        let bound = MultiTransport::bind([n; 32], &addrs, LinkConfig::default(), None);
         bound.await.unwrap()
     }
 
@@ -211,7 +202,7 @@ mod tests {
             ..LinkConfig::default()
         };
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let v4 = MultiTransport::bind([1; 32], local, &[], config, None).await;
+        let v4 = MultiTransport::bind([1; 32], &[local], config, None).await;
         let v4 = v4.unwrap();
         let dialed = v4.dial(public_key(&[2; 32]), "[::1]:7400".parse().unwrap());
         let error = dialed.await.err().unwrap();

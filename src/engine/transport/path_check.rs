@@ -46,10 +46,7 @@ impl PathCheck {
     /// Returns whether the server responds to a packet of either size.
     pub(super) async fn gets_response(&self) -> bool {
         for _ in 0..ROUNDS {
-            self.send(LARGE_BYTES).await;
-            self.send(SMALL_BYTES).await;
-
-            let round_end = Instant::now() + ROUND_INTERVAL;
+            let round_end = self.begin_round().await;
             if timeout_at(round_end, self.receive()).await.is_ok() {
                 return true;
             }
@@ -61,10 +58,7 @@ impl PathCheck {
     pub(super) async fn finds_size_limit(&self) -> bool {
         let mut small_responses = 0;
         for _ in 0..ROUNDS {
-            self.send(LARGE_BYTES).await;
-            self.send(SMALL_BYTES).await;
-
-            let round_end = Instant::now() + ROUND_INTERVAL;
+            let round_end = self.begin_round().await;
             while let Ok(bytes) = timeout_at(round_end, self.receive()).await {
                 if bytes == LARGE_BYTES {
                     return false;
@@ -77,6 +71,13 @@ impl PathCheck {
             }
         }
         false
+    }
+
+    /// Sends a packet of each size, and returns when the next round is due.
+    async fn begin_round(&self) -> Instant {
+        self.send(LARGE_BYTES).await;
+        self.send(SMALL_BYTES).await;
+        Instant::now() + ROUND_INTERVAL
     }
 
     /// Sends a packet whose connection ID is its size, because the response repeats that ID.

@@ -17,10 +17,11 @@ use iroh::endpoint::{
 };
 use iroh::{EndpointAddr, PublicKey, TransportAddr};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::path_check::packet_bytes;
-use super::quic_acceptor::{CLOSE_TIMEOUT_MS, OpenConnections, close_endpoint, run_acceptor};
+use super::quic_acceptor::{CLOSE_TIMEOUT, OpenConnections, close_endpoint, run_acceptor};
 use super::quic_connection::QuicConnection;
 use super::quic_endpoint::{
     ALPN, CurrentEndpoint, Endpoint, EndpointConfig, EndpointState, quic_config,
@@ -28,15 +29,15 @@ use super::quic_endpoint::{
 use super::relay::Relay;
 use super::spare_ports::SparePorts;
 use super::{
-    Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue, Transport,
+    Connection, DialResult, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue, Transport,
     TransportError, public_key,
 };
 
 /// How long `close` waits for the socket to be released, which happens once all tasks have seen
 /// their connections close.
-const RELEASE_TIMEOUT_MS: u64 = 200;
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 
-const RELEASE_POLL_INTERVAL_MS: u64 = 1;
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// One endpoint and its connections. Without a relay, it listens on one UDP socket.
 pub(crate) struct IrohTransport {
@@ -119,11 +120,7 @@ impl IrohTransport {
 
     /// Dials `peer` at `addr` and through the relay, if there is one. If the transport's own port
     /// gets no response, a handshake from a spare port races it: see `spare_ports`.
-    async fn connect(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> Result<Arc<dyn Connection>, TransportError> {
+    async fn connect(&self, peer: PeerKey, addr: SocketAddr) -> DialResult {
         let is_same_family = |local: &SocketAddr| local.is_ipv4() == addr.is_ipv4();
         let tries_udp = addr != NO_ADDRESS && self.local_addrs.iter().any(is_same_family);
         // Fail fast, because iroh would wait for a response to packets that it cannot send.
@@ -137,8 +134,7 @@ impl IrohTransport {
         let remote = EndpointAddr::from_parts(id, direct.into_iter().chain(relayed));
 
         // Bound the wait for a rebind, because the local address may be gone for a long time.
-        let bind_timeout = Duration::from_millis(CLOSE_TIMEOUT_MS);
-        let _ = tokio::time::timeout(bind_timeout, self.current.wait_until_bound()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.current.wait_until_bound()).await;
         let endpoint = self.current.get().ok_or_else(|| {
             if self.current.is_closed() {
                 transport_closed(addr)
@@ -173,7 +169,7 @@ impl IrohTransport {
             Some(result) = self.connect_from_spare_port(&remote, addr, &is_port_open) => {
                 return result;
             }
-            () = tokio::time::sleep(handshake_timeout) => {}
+            () = sleep(handshake_timeout) => {}
         }
 
         // No handshake has completed in time, so explain why as far as possible.
@@ -198,7 +194,7 @@ impl IrohTransport {
         remote: &EndpointAddr,
         addr: SocketAddr,
         is_port_open: &AtomicBool,
-    ) -> Option<Result<Arc<dyn Connection>, TransportError>> {
+    ) -> Option<DialResult> {
         // A relay gets past a gateway's wrong entry by itself.
         if self.relay.is_some() {
             return None;
@@ -230,11 +226,7 @@ impl IrohTransport {
 
     /// Dials `peer` at `addr` only. That takes a new endpoint, because iroh sends a handshake along
     /// the path that it already uses for the peer's key, whatever address is dialed.
-    async fn connect_direct(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> Result<Arc<dyn Connection>, TransportError> {
+    async fn connect_direct(&self, peer: PeerKey, addr: SocketAddr) -> DialResult {
         let local_ips = self.local_addrs.iter().map(SocketAddr::ip);
         let local_ip = local_ips
             .filter(|ip| ip.is_ipv4() == addr.is_ipv4())
@@ -247,7 +239,7 @@ impl IrohTransport {
         let remote = EndpointAddr::from_parts(endpoint_id(peer, addr)?, [TransportAddr::Ip(addr)]);
         let handshake_timeout = Duration::from_millis(self.config.handshake_timeout_ms);
         let handshake = self.handshake(&endpoint, &remote, addr);
-        let connection = tokio::time::timeout(handshake_timeout, handshake).await;
+        let connection = timeout(handshake_timeout, handshake).await;
         let connection = connection.unwrap_or(Err(TransportError::TimedOut))?;
 
         let connection = QuicConnection::new(connection, Some(addr), Some(guard));
@@ -301,19 +293,11 @@ impl Transport for IrohTransport {
         self.relay.is_some()
     }
 
-    fn dial(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         Box::pin(self.connect(peer, addr))
     }
 
-    fn dial_direct(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial_direct(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         Box::pin(self.connect_direct(peer, addr))
     }
 
@@ -366,16 +350,8 @@ impl Transport for IrohTransport {
 
             // If the endpoint is still closing, there is no point in waiting for its socket.
             let is_still_closing = has_closed_in_time == Some(false);
-            let is_released = if is_still_closing {
-                false
-            } else {
-                let release_timeout = Duration::from_millis(RELEASE_TIMEOUT_MS);
-                let released = self.wait_for_socket_release();
-                tokio::time::timeout(release_timeout, released)
-                    .await
-                    .is_ok()
-            };
-            if !is_released {
+            let released = timeout(RELEASE_TIMEOUT, self.wait_for_socket_release());
+            if is_still_closing || released.await.is_err() {
                 tracing::debug!(addr = %self.local_addr, "the socket closes in the background");
             }
         })
@@ -388,7 +364,7 @@ impl IrohTransport {
     async fn wait_for_socket_release(&self) {
         for addr in &self.local_addrs {
             while std::net::UdpSocket::bind(addr).is_err() {
-                tokio::time::sleep(Duration::from_millis(RELEASE_POLL_INTERVAL_MS)).await;
+                sleep(RELEASE_POLL_INTERVAL).await;
             }
         }
     }

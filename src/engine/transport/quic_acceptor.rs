@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::quic_connection::QuicConnection;
 use super::quic_endpoint::{CurrentEndpoint, Endpoint, EndpointConfig, EndpointState};
@@ -22,7 +22,7 @@ use crate::sync::lock;
 
 /// How long `close` waits for peers to acknowledge. A live peer does so within a round trip; for a
 /// dead one, QUIC gives up after three probe timeouts.
-pub(super) const CLOSE_TIMEOUT_MS: u64 = 600;
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// With this many handshakes in progress, a dialer must first validate its address (QUIC Retry).
 const UNVALIDATED_HANDSHAKES_MAX: usize = HANDSHAKES_MAX / 2;
@@ -125,7 +125,7 @@ pub(super) async fn run_acceptor(
                 Ok(bound) => break bound,
                 Err(error) => tracing::debug!(%addr, %error, "rebind failed"),
             }
-            tokio::time::sleep(backoff.next_delay()).await;
+            sleep(backoff.next_delay()).await;
             if current.is_closed() {
                 return;
             }
@@ -151,7 +151,7 @@ async fn wait_for_hidden_socket_loss(endpoint_config: &EndpointConfig) {
     }
 
     loop {
-        tokio::time::sleep(SOCKET_CHECK_INTERVAL).await;
+        sleep(SOCKET_CHECK_INTERVAL).await;
         if has_lost_socket(&endpoint_config.addrs) {
             return;
         }
@@ -188,8 +188,7 @@ pub(super) async fn close_endpoint(endpoint: Endpoint) -> bool {
     // Spawned so that the timeout does not cancel it: iroh neither finishes nor aborts an
     // interrupted close.
     let closing = tokio::spawn(async move { endpoint.close().await });
-    let close_timeout = Duration::from_millis(CLOSE_TIMEOUT_MS);
-    tokio::time::timeout(close_timeout, closing).await.is_ok()
+    timeout(CLOSE_TIMEOUT, closing).await.is_ok()
 }
 
 /// Runs inbound handshakes concurrently, bounded in number and duration, until the endpoint is
@@ -233,10 +232,10 @@ async fn run_handshakes(
             _ => None,
         };
         let pending = pool.acquire();
-        let started_at = tokio::time::Instant::now();
+        let started_at = Instant::now();
         handshakes.push(async move {
             let handshake = async {
-                match tokio::time::timeout(handshake_timeout, incoming).await {
+                match timeout(handshake_timeout, incoming).await {
                     Ok(Ok(connection)) => {
                         current.accepted.fetch_add(1, Ordering::Relaxed);
                         let connection = connections.add(connection, remote_addr);

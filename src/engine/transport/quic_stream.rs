@@ -173,14 +173,6 @@ pub(crate) struct QuicIncoming {
 }
 
 impl QuicIncoming {
-    pub(super) async fn read(
-        &mut self,
-        bytes_max: usize,
-        budget: Option<&Budget>,
-    ) -> Result<Frame, TransportError> {
-        self.receiver.expect_frame(bytes_max, budget).await
-    }
-
     pub(super) async fn reply(mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         self.receiver.expect_end().await?;
 

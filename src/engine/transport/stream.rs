@@ -118,7 +118,7 @@ impl Incoming {
         budget: Option<&Budget>,
     ) -> Result<Frame, TransportError> {
         match self {
-            Self::Quic(incoming) => incoming.read(bytes_max, budget).await,
+            Self::Quic(incoming) => incoming.receiver.expect_frame(bytes_max, budget).await,
             #[cfg(any(test, feature = "testing"))]
             Self::Sim(incoming) => incoming.read(bytes_max, budget).await,
         }

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, Weak};
 use futures::future::BoxFuture;
 
 use super::multi::MultiTransport;
-use super::{Connection, LinkConfig, PeerKey, RebindDue, RelayUrl, Transport, TransportError};
+use super::{
+    Connection, DialResult, LinkConfig, PeerKey, RebindDue, RelayUrl, Transport, TransportError,
+};
 use crate::sync::lock;
 
 const REASON: &str = "cut by a test";
@@ -23,13 +25,12 @@ impl CuttableTransport {
     /// See [`MultiTransport::bind`].
     pub(crate) async fn bind(
         seed: [u8; 32],
-        first: SocketAddr,
-        others: &[SocketAddr],
+        addrs: &[SocketAddr],
         config: LinkConfig,
         relay: Option<RelayUrl>,
     ) -> Result<Self, TransportError> {
         Ok(Self {
-            inner: MultiTransport::bind(seed, first, others, config, relay).await?,
+            inner: MultiTransport::bind(seed, addrs, config, relay).await?,
             blocked: Mutex::default(),
             connections: Mutex::default(),
         })
@@ -44,8 +45,8 @@ impl CuttableTransport {
         &self,
         peer: PeerKey,
         addr: SocketAddr,
-        dial: impl Future<Output = Result<Arc<dyn Connection>, TransportError>>,
-    ) -> Result<Arc<dyn Connection>, TransportError> {
+        dial: impl Future<Output = DialResult>,
+    ) -> DialResult {
         if self.is_blocked(peer) {
             let reason = REASON.into();
             return Err(TransportError::Unreachable { addr, reason });
@@ -82,19 +83,11 @@ impl Transport for CuttableTransport {
         self.inner.has_relay()
     }
 
-    fn dial(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         Box::pin(self.unless_blocked(peer, addr, self.inner.dial(peer, addr)))
     }
 
-    fn dial_direct(
-        &self,
-        peer: PeerKey,
-        addr: SocketAddr,
-    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+    fn dial_direct(&self, peer: PeerKey, addr: SocketAddr) -> BoxFuture<'_, DialResult> {
         Box::pin(self.unless_blocked(peer, addr, self.inner.dial_direct(peer, addr)))
     }
 

@@ -278,10 +278,7 @@ async fn bind_transport(
     key_seed: [u8; 32],
     addrs: &[SocketAddr],
 ) -> Result<Arc<dyn Transport>, NetworkError> {
-    let [first, others @ ..] = addrs else {
-        unreachable!("`addrs_to_bind` returns at least one");
-    };
-    let first = *first;
+    let first = addrs[0];
     let bind_error = |error| NetworkError::from_bind_error(first, error);
     let relay = builder.relay.clone().transpose();
     let relay = relay.map_err(|reason| NetworkError::Relay { reason })?;
@@ -296,7 +293,7 @@ async fn bind_transport(
         return Ok(Arc::new(transport));
     }
 
-    let transport = MultiTransport::bind(key_seed, first, others, builder.link_config, relay).await;
+    let transport = MultiTransport::bind(key_seed, addrs, builder.link_config, relay).await;
     Ok(Arc::new(transport.map_err(bind_error)?))
 }
 
