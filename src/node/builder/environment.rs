@@ -1,6 +1,5 @@
 //! Configures a node from the `RAFT_ONCE_*` environment variables.
 
-use std::net::SocketAddr;
 use std::str::FromStr;
 
 use super::NetworkBuilder;
@@ -31,13 +30,16 @@ const RELAY: &str = "RAFT_ONCE_RELAY";
 const VOTERS_EXAMPLE: &str = "list the voters as a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400";
 
 pub(super) fn builder() -> Result<NetworkBuilder, NetworkError> {
-    let lookup = |variable: &str| std::env::var(variable).ok();
-    configure(lookup, host_name())
+    configure(process_variable, host_name())
+}
+
+fn process_variable(variable: &str) -> Option<String> {
+    std::env::var(variable).ok()
 }
 
 /// Fails if the environment names a cluster, which a node of [`Network::new`] would not join.
 pub(in crate::node) fn require_no_cluster() -> Result<(), NetworkError> {
-    let variables = Variables(|variable: &str| std::env::var(variable).ok());
+    let variables = Variables(process_variable);
     let is_set = |variable: &&str| variables.get(variable).is_some();
     let Some(variable) = [VOTERS, TICKET, TICKET_FILE].into_iter().find(is_set) else {
         return Ok(());
@@ -53,16 +55,7 @@ pub(in crate::node) fn require_no_cluster() -> Result<(), NetworkError> {
 
 /// Returns the relay for a node that joins with a ticket.
 pub(super) fn relay() -> Result<Option<RelayUrl>, NetworkError> {
-    parse_relay(std::env::var(RELAY).ok())
-}
-
-fn parse_relay(value: Option<String>) -> Result<Option<RelayUrl>, NetworkError> {
-    let value = value.filter(|value| !value.trim().is_empty());
-    let parsed = value.map(|url| url.parse()).transpose();
-    parsed.map_err(|reason| NetworkError::Environment {
-        variable: RELAY,
-        reason,
-    })
+    Variables(process_variable).relay()
 }
 
 fn invalid(variable: &'static str, reason: impl ToString) -> NetworkError {
@@ -84,26 +77,20 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         self.get(variable).ok_or_else(missing)
     }
 
-    fn parse<T: FromStr>(
+    fn parse<T>(
         &self,
         variable: &'static str,
         expected: &str,
+        parse: fn(&str) -> Option<T>,
     ) -> Result<Option<T>, NetworkError> {
-        let parsed = self.get(variable).map(|value| value.trim().parse());
-        let parse_error = |_| invalid(variable, format!("expected {expected}"));
-        parsed.transpose().map_err(parse_error)
+        let malformed = || invalid(variable, format!("expected {expected}"));
+        let parse = |value: String| parse(value.trim()).ok_or_else(malformed);
+        self.get(variable).map(parse).transpose()
     }
 
-    fn empty_disk(&self) -> Result<Option<EmptyDisk>, NetworkError> {
-        let unknown = || invalid(EMPTY_DISK, format!("expected {}", EmptyDisk::NAMES));
-        let parse = |name: String| EmptyDisk::from_name(name.trim()).ok_or_else(unknown);
-        self.get(EMPTY_DISK).map(parse).transpose()
-    }
-
-    fn bootstrap_id(&self) -> Result<Option<NodeId>, NetworkError> {
-        let malformed = || invalid(BOOTSTRAP, format!("expected {BOOTSTRAP_ID_FORM}"));
-        let parse = |id: String| NodeId::from_hex(id.trim()).ok_or_else(malformed);
-        self.get(BOOTSTRAP).map(parse).transpose()
+    fn relay(&self) -> Result<Option<RelayUrl>, NetworkError> {
+        let parsed = self.get(RELAY).map(|url| url.parse()).transpose();
+        parsed.map_err(|reason| invalid(RELAY, reason))
     }
 
     /// Returns the trimmed contents of the file that `variable` names.
@@ -143,10 +130,14 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
             }
         };
 
-        // Some editors begin a file with a byte order mark.
-        let ticket = text.trim_start_matches('\u{feff}').parse();
-        ticket.map(Some).map_err(|error| invalid(variable, error))
+        text.parse()
+            .map(Some)
+            .map_err(|error| invalid(variable, error))
     }
+}
+
+fn from_str<T: FromStr>(text: &str) -> Option<T> {
+    text.parse().ok()
 }
 
 fn parse_voters(voter_list: &str) -> Result<Vec<(&str, &str)>, NetworkError> {
@@ -177,7 +168,7 @@ fn configure(
         .iter()
         .flatten()
         .any(|(voter, _)| Some(*voter) == name.as_deref());
-    let relay = parse_relay(variables.get(RELAY))?.map(Ok);
+    let relay = variables.relay()?.map(Ok);
 
     if !is_voter && let Some(ticket) = variables.ticket()? {
         tracing::info!(
@@ -207,12 +198,12 @@ fn configure(
     if is_voter {
         let dir = variables.require(DATA_DIR, "a voter needs a directory for its data")?;
         builder = builder.data_dir(dir);
-        builder.bind = variables.parse::<SocketAddr>(BIND, "an address such as 0.0.0.0:7400")?;
-        if let Some(ms) = variables.parse(ROUND_TRIP_MS, "milliseconds, such as 80")? {
+        builder.bind = variables.parse(BIND, "an address such as 0.0.0.0:7400", from_str)?;
+        if let Some(ms) = variables.parse(ROUND_TRIP_MS, "milliseconds, such as 80", from_str)? {
             builder = builder.round_trip_ms(ms);
         }
-        builder.empty_disk = variables.empty_disk()?;
-        builder.bootstrap_id = variables.bootstrap_id()?;
+        builder.empty_disk = variables.parse(EMPTY_DISK, EmptyDisk::NAMES, EmptyDisk::from_name)?;
+        builder.bootstrap_id = variables.parse(BOOTSTRAP, BOOTSTRAP_ID_FORM, NodeId::from_hex)?;
     } else {
         tracing::info!(
             name,
