@@ -1,6 +1,7 @@
 //! The task that reports changes of the links to the node's state, and logs each outage once,
 //! however many calls are waiting.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,11 @@ use crate::engine::peer::Links;
 const LOG_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 pub(super) fn spawn(links: Arc<Links>, state: Arc<StateCell>, health: Arc<HealthMonitor>) {
-    let guard = StopOnDrop(state.clone());
+    // A runtime drops its tasks when it shuts down. This guard then stops the node, so that handles
+    // which outlive the runtime fail instead of waiting.
+    let guard = DropGuard::new(state.clone(), |state| {
+        state.report(Event::Stop(StopCause::RuntimeEnded));
+    });
 
     links.context.clone().spawn(async move {
         let _guard = guard;
@@ -27,16 +32,6 @@ pub(super) fn spawn(links: Arc<Links>, state: Arc<StateCell>, health: Arc<Health
             log_outages(&state, &health, is_voter)
         );
     });
-}
-
-/// A runtime drops its tasks when it shuts down. This guard then stops the node, so that handles
-/// which outlive the runtime fail instead of waiting.
-struct StopOnDrop(Arc<StateCell>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.report(Event::Stop(StopCause::RuntimeEnded));
-    }
 }
 
 async fn report_links(links: &Links, state: &StateCell) {

@@ -17,7 +17,7 @@ use super::drain::{Drain, DrainLimits, FINISH_TIMEOUT};
 use super::health::HealthMonitor;
 use super::retries::Retries;
 use super::thread::NodeThread;
-use super::voter_store::{DataLocation, Store, VoterName};
+use super::voter_store::{DataLocation, Store};
 use super::{NetworkError, monitor, retirement, split_brain, voter_store};
 use crate::clock::Clock;
 use crate::engine::client::{Client, View};
@@ -25,8 +25,8 @@ use crate::engine::context::Context;
 use crate::engine::node_state::{DrainStep, Event, State, StateCell, StopCause};
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
 use crate::engine::peer::{
-    self, Access, ConfiguredBy, Contact, Diagnosis, EmptyDisk, Guard, Links, REACTION_TIMEOUT,
-    Ticket, VoterConfig, VoterStore,
+    self, Access, ConfiguredBy, Diagnosis, EmptyDisk, Guard, Identity, Links, REACTION_TIMEOUT,
+    Ticket, VoterConfig,
 };
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
@@ -61,7 +61,6 @@ pub(super) struct NodeConfig {
     pub(super) empty_disk: EmptyDisk,
     pub(super) bootstrap_id: Option<NodeId>,
     pub(super) configured_by: ConfiguredBy,
-    pub(super) voters: Vec<Contact>,
     pub(super) access: Access,
     pub(super) ticket: Ticket,
     pub(super) transport: Arc<dyn Transport>,
@@ -130,7 +129,7 @@ impl Node {
             network_id: config.ticket.id,
             access: config.access,
             voter,
-            voters: config.voters,
+            voters: config.ticket.voters.clone(),
             transport: config.transport.clone(),
             level: LEVEL,
             witness_timeout: config.timing.lease(),
@@ -221,14 +220,13 @@ impl Node {
         context.spawn(self.health.clone().run_polls(self.metrics.clone()));
         context.spawn(store.log.run_idle_flush());
 
-        let members = store.members_at_start.clone();
         if links.local.retirement().is_some() {
             // The disk was retired in an earlier run. Close the state before the program can read
             // from it.
             store.state.close();
         }
 
-        context.spawn(run_voter(Arc::downgrade(self), members, timing));
+        context.spawn(run_voter(Arc::downgrade(self), timing));
     }
 
     /// Returns this node's ticket, updated with the current voters.
@@ -393,29 +391,27 @@ fn open_store(
     // deterministic.
     let mut id_bytes = [0; 8];
     id_bytes.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &config.rng_seed)[..8]);
-    let voter_name = VoterName {
-        network: &config.network,
-        name,
-    };
+    let new_identity = Identity::new(&config.network, name, id_bytes);
 
     let (mut store, identity) = Store::open(
         location,
         config.empty_disk,
-        voter_name,
-        id_bytes,
+        new_identity,
         config.log_config.clone(),
         config.state_config,
     )?;
     store.blocking = config.thread.blocking();
     let store = Arc::new(store);
 
-    let contact = config.voters.iter().find(|voter| voter.name == *name);
+    let contact = config
+        .ticket
+        .voters
+        .iter()
+        .find(|voter| voter.name == *name);
     let voter = VoterConfig {
         identity,
-        addr: contact
-            .map(|contact| contact.addr.clone())
-            .unwrap_or_default(),
-        store: store.clone() as Arc<dyn VoterStore>,
+        addr: contact.map_or_default(|contact| contact.addr.clone()),
+        store: store.clone(),
         retirement: store.retirement(),
         guard: Guard {
             setting: config.empty_disk,
@@ -443,8 +439,7 @@ async fn run_observer(node: Weak<Node>, links: Arc<Links>, state: Arc<StateCell>
 }
 
 /// Bootstraps or joins the cluster, then runs Raft until a fatal condition stops the node.
-/// `members` is the membership that the disk had at startup.
-async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
+async fn run_voter(node: Weak<Node>, timing: Timing) {
     let Some(strong) = node.upgrade() else { return };
     let (Some(store), Some(server)) = (strong.store.clone(), strong.server.clone()) else {
         return;
@@ -457,7 +452,7 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
     let run = async {
         match bootstrap::run(&links, |reason| _ = state.report(Event::Startup(reason))).await {
             Ok(outcome) => {
-                run_raft(outcome, &members, &links, &store, &server, &state, timing)
+                run_raft(outcome, &links, &store, &server, &state, timing)
                     .boxed()
                     .await
             }
@@ -476,7 +471,7 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
         retirement::retire(cause, &reason, &store, &server).await;
 
         // A sole voter stops immediately, whereas any other stays to report why it is missing.
-        if members.is_sole_voter(links.local.id()) {
+        if store.members_at_start.is_sole_voter(links.local.id()) {
             return format!("{reason}. {}", retirement::SOLE_VOTER_WARNING);
         }
         retirement::stay_for_peers(cause).await;
@@ -499,13 +494,13 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
 /// Runs Raft, and returns the reason why this voter must stop.
 async fn run_raft(
     outcome: BootstrapOutcome,
-    members: &Members,
     links: &Arc<Links>,
     store: &Store,
     server: &Arc<Server>,
     state: &StateCell,
     timing: Timing,
 ) -> String {
+    let members = &store.members_at_start;
     split_brain::check_before_start(links, members, state).await;
 
     // Publish the stored members before Raft does. The first links are vetted while Raft starts,

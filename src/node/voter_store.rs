@@ -88,12 +88,6 @@ pub(super) enum DataLocation {
     Simulated(crate::engine::storage::SimDisk),
 }
 
-/// A voter's name, qualified by the name of its cluster.
-pub(super) struct VoterName<'a> {
-    pub(super) network: &'a str,
-    pub(super) name: &'a str,
-}
-
 /// The open storage of a voter.
 pub(super) struct Store {
     pub(super) log: Log,
@@ -245,13 +239,12 @@ impl DataLocation {
 }
 
 impl Store {
-    /// Opens and verifies the storage of voter `name`. It gets a new identity if the disk is empty,
-    /// or if a voter has only waited in it under other names.
+    /// Opens and verifies the storage of the voter that `new_identity` names. It gets that identity
+    /// if the disk is empty, or if a voter has only waited in it under other names.
     pub(super) fn open(
         location: &DataLocation,
         empty_disk: EmptyDisk,
-        VoterName { network, name }: VoterName<'_>,
-        id_bytes: [u8; 8],
+        new_identity: Identity,
         config: LogConfig,
         state_config: StateConfig,
     ) -> Result<(Self, Identity), NetworkError> {
@@ -260,7 +253,6 @@ impl Store {
         let (disk, log_writer) = location.open_disk(empty_disk).map_err(open_error)?;
 
         let file = AtomicFile::new(disk.clone(), IDENTITY);
-        let new_identity = || Identity::new(network, name, id_bytes);
         let mut file = match file.read().map_err(open_error)? {
             Some(bytes) => IdentityFile::decode(file, &bytes)
                 .map_err(|error| NetworkError::invalid_data(&dir, &error))?,
@@ -269,17 +261,19 @@ impl Store {
                 let names = disk.list().map_err(to_list_error).map_err(open_error)?;
                 check_empty(&names).map_err(|error| NetworkError::invalid_data(&dir, &error))?;
 
-                IdentityFile::create(file, new_identity()).map_err(open_error)?
+                IdentityFile::create(file, new_identity.clone()).map_err(open_error)?
             }
         };
 
-        if file.identity.network_name != network || file.identity.name != name {
+        if file.identity.network_name != new_identity.network_name
+            || file.identity.name != new_identity.name
+        {
             if !file.has_only_waited(&disk) {
                 return Err(NetworkError::DataDirOfAnother {
                     found_voter: file.identity.name,
                     found_network: file.identity.network_name,
-                    voter: name.into(),
-                    network: network.into(),
+                    voter: new_identity.name,
+                    network: new_identity.network_name,
                     dir,
                 });
             }
@@ -290,7 +284,7 @@ impl Store {
                 "a voter has waited in this data directory under other names; it has no data, so \
                  this voter takes it, with a new ID"
             );
-            file = IdentityFile::create(file.file, new_identity()).map_err(open_error)?;
+            file = IdentityFile::create(file.file, new_identity).map_err(open_error)?;
         }
 
         let identity = file.identity.clone();

@@ -115,14 +115,7 @@ async fn start_listed(mut builder: NetworkBuilder) -> Result<Network, NetworkErr
         )
     };
 
-    spawn_node(
-        builder,
-        voter,
-        access,
-        EndpointConfig { key_seed, addrs },
-        make_ticket,
-    )
-    .await
+    spawn_node(builder, voter, access, key_seed, addrs, make_ticket).await
 }
 
 /// Starts an observer that joins with a ticket.
@@ -146,21 +139,7 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
     let access = Access::Ticket(ticket.key, ticket.scope.clone());
     let key_seed = random_bytes(&builder);
 
-    spawn_node(
-        builder,
-        None,
-        access,
-        EndpointConfig { key_seed, addrs },
-        |_| ticket,
-    )
-    .await
-}
-
-/// The identity and addresses of a node's transport endpoint.
-struct EndpointConfig {
-    /// The seed of the node's key pair.
-    key_seed: [u8; 32],
-    addrs: Vec<SocketAddr>,
+    spawn_node(builder, None, access, key_seed, addrs, |_| ticket).await
 }
 
 /// Starts the node on its own thread. `make_ticket` receives the bound address, which is unknown
@@ -169,7 +148,8 @@ async fn spawn_node(
     builder: NetworkBuilder,
     voter: Option<(String, DataLocation)>,
     access: Access,
-    EndpointConfig { key_seed, addrs }: EndpointConfig,
+    key_seed: [u8; 32],
+    addrs: Vec<SocketAddr>,
     make_ticket: impl FnOnce(SocketAddr) -> Ticket + Send + 'static,
 ) -> Result<Network, NetworkError> {
     let label = match &voter {
@@ -223,7 +203,7 @@ async fn spawn_node(
             empty_disk: builder.empty_disk.unwrap_or_default(),
             bootstrap_id: builder.bootstrap_id,
             configured_by: builder.configured_by,
-            voters: ticket.voters.clone(),
+
             access,
             ticket,
             transport: transport.clone(),

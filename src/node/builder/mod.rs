@@ -411,7 +411,6 @@ impl NetworkBuilder {
 
     /// Sets the maximum size of a log segment in bytes. Small segments let a test exercise segment
     /// rotation and checkpoints within seconds.
-    #[cfg(any(test, feature = "testing"))]
     #[doc(hidden)]
     pub fn segment_bytes_max(mut self, bytes: u64) -> Self {
         self.log_config.segment_bytes_max = bytes;

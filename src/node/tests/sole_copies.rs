@@ -6,10 +6,10 @@ use tokio::time::{sleep, timeout};
 
 use super::machines::{SimCluster, addr_of, raft, settings};
 use super::members::one_voter_and_two_unjoined;
-use crate::engine::peer::VoterStore;
+use crate::engine::peer::{Identity, VoterStore};
 use crate::engine::raft::{applied_members_index, stored_members};
 use crate::engine::storage::LogConfig;
-use crate::node::voter_store::{DataLocation, Store, VoterName};
+use crate::node::voter_store::{DataLocation, Store};
 use crate::{Network, Once};
 
 /// It is its own quorum, and would decide every cell a second time.
@@ -153,15 +153,11 @@ async fn witness_knows_the_membership_as_soon_as_its_disk_is_open() {
     let running = cluster.node('b').node.store.as_ref().unwrap();
     let before = running.members_index();
     let disk = DataLocation::Simulated(cluster.disks[&'b'].copy());
-    let name = VoterName {
-        network: "test",
-        name: "b",
-    };
+
     let (reopened, _) = Store::open(
         &disk,
         crate::EmptyDisk::default(),
-        name,
-        [0; 8],
+        Identity::new("test", "b", [0; 8]),
         LogConfig::default(),
         Default::default(),
     )

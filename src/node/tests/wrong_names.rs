@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::super::NetworkError;
-use super::super::voter_store::{DataLocation, IDENTITY, Store, VoterName, is_data};
+use super::super::voter_store::{DataLocation, IDENTITY, Store, is_data};
 use super::machines::SimCluster;
 use crate::EmptyDisk;
 use crate::engine::peer::{Identity, NetworkProposal, Retirement, VoterStore};
@@ -26,12 +26,11 @@ fn identity_of((network, name, id): Names) -> Identity {
     Identity::new(network, name, id)
 }
 
-fn open(disk: &SimDisk, (network, name, id): Names) -> Result<(Store, Identity), NetworkError> {
+fn open(disk: &SimDisk, names: Names) -> Result<(Store, Identity), NetworkError> {
     Store::open(
         &DataLocation::Simulated(disk.clone()),
         EmptyDisk::Wait,
-        VoterName { network, name },
-        id,
+        identity_of(names),
         LogConfig::default(),
         StateConfig::default(),
     )
