@@ -53,27 +53,32 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVED: &str = "the network has removed this voter; if you did not remove it, keep its data \
     directory and run `once status`";
 
-/// The validated configuration of a node that is about to start.
-pub(super) struct NodeConfig {
-    pub(super) network: String,
-    /// The voter's name and data location, or `None` for an observer.
-    pub(super) voter: Option<(String, DataLocation)>,
-    pub(super) empty_disk: EmptyDisk,
+/// The settings that the builder passes to the node as they are.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Settings {
     pub(super) bootstrap_id: Option<NodeId>,
     pub(super) configured_by: ConfiguredBy,
-    pub(super) access: Access,
-    pub(super) ticket: Ticket,
-    pub(super) transport: Arc<dyn Transport>,
-
-    pub(super) write_timeout: Duration,
     pub(super) shutdown_grace: Option<Duration>,
     pub(super) timing: Timing,
     pub(super) log_config: LogConfig,
     pub(super) state_config: StateConfig,
     pub(super) limits: Limits,
     pub(super) job_rules: JobRules,
-
     pub(super) clock: Clock,
+}
+
+/// The validated configuration of a node that is about to start.
+pub(super) struct NodeConfig {
+    pub(super) network: String,
+    /// The voter's name and data location, or `None` for an observer.
+    pub(super) voter: Option<(String, DataLocation)>,
+    pub(super) empty_disk: EmptyDisk,
+    pub(super) access: Access,
+    pub(super) ticket: Ticket,
+    pub(super) transport: Arc<dyn Transport>,
+
+    pub(super) write_timeout: Duration,
+    pub(super) settings: Settings,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) thread: NodeThread,
     pub(super) rng_seed: [u8; 32],
@@ -118,7 +123,7 @@ impl Node {
     /// Starts a node. Must be called on `config.thread`.
     pub(super) fn start(mut config: NodeConfig) -> Result<Arc<Self>, NetworkError> {
         let metrics = config.metrics.clone();
-        config.log_config.metrics = metrics.clone();
+        config.settings.log_config.metrics = metrics.clone();
 
         let (store, voter) = open_store(&config)?;
         config.thread.forbid_fsync();
@@ -132,10 +137,10 @@ impl Node {
             voters: config.ticket.voters.clone(),
             transport: config.transport.clone(),
             level: LEVEL,
-            witness_timeout: config.timing.lease(),
-            limits: config.limits,
+            witness_timeout: config.settings.timing.lease(),
+            limits: config.settings.limits,
             metrics: metrics.clone(),
-            clock: config.clock.clone(),
+            clock: config.settings.clock.clone(),
             rng_seed: config.rng_seed,
         });
 
@@ -145,10 +150,10 @@ impl Node {
                 links.clone(),
                 store.state.clone(),
                 config.thread.blocking(),
-                config.limits,
+                config.settings.limits,
                 metrics.clone(),
-                config.clock.clone(),
-                config.job_rules.clone(),
+                config.settings.clock.clone(),
+                config.settings.job_rules.clone(),
             );
             links.set_handler(&server);
             server
@@ -177,13 +182,13 @@ impl Node {
             health: HealthMonitor::new(links.clone(), server.clone()),
             server,
             metrics,
-            limits: config.limits,
+            limits: config.settings.limits,
             write_timeout: config.write_timeout,
-            clock: config.clock,
+            clock: config.settings.clock,
             #[cfg(feature = "jobs")]
-            job_rules: config.job_rules,
+            job_rules: config.settings.job_rules,
             drain,
-            shutdown_grace: config.shutdown_grace,
+            shutdown_grace: config.settings.shutdown_grace,
             checked_maps: CheckedMaps::default(),
             retries: Retries::new(links.context.clone(), node_state.clone()),
             state: node_state,
@@ -194,7 +199,7 @@ impl Node {
             stop_once: OnceCell::new(),
         });
 
-        node.spawn_tasks(config.timing);
+        node.spawn_tasks(config.settings.timing);
         Ok(node)
     }
 
@@ -397,8 +402,8 @@ fn open_store(
         location,
         config.empty_disk,
         new_identity,
-        config.log_config.clone(),
-        config.state_config,
+        config.settings.log_config.clone(),
+        config.settings.state_config,
     )?;
     store.blocking = config.thread.blocking();
     let store = Arc::new(store);
@@ -415,8 +420,8 @@ fn open_store(
         retirement: store.retirement(),
         guard: Guard {
             setting: config.empty_disk,
-            bootstrap_id: config.bootstrap_id,
-            configured_by: config.configured_by,
+            bootstrap_id: config.settings.bootstrap_id,
+            configured_by: config.settings.configured_by,
             temporary_storage: location.temporary_storage(),
         },
     };

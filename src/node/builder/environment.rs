@@ -193,7 +193,7 @@ fn configure(
     let network = variables.get(NETWORK).unwrap_or(DEFAULT_NETWORK.into());
     let mut builder = Network::builder(network).voters(voters).name(&name);
     builder.relay = relay;
-    builder.configured_by = ConfiguredBy::Environment;
+    builder.settings.configured_by = ConfiguredBy::Environment;
 
     if is_voter {
         let dir = variables.require(DATA_DIR, "a voter needs a directory for its data")?;
@@ -203,7 +203,8 @@ fn configure(
             builder = builder.round_trip_ms(ms);
         }
         builder.empty_disk = variables.parse(EMPTY_DISK, EmptyDisk::NAMES, EmptyDisk::from_name)?;
-        builder.bootstrap_id = variables.parse(BOOTSTRAP, BOOTSTRAP_ID_FORM, NodeId::from_hex)?;
+        builder.settings.bootstrap_id =
+            variables.parse(BOOTSTRAP, BOOTSTRAP_ID_FORM, NodeId::from_hex)?;
     } else {
         tracing::info!(
             name,

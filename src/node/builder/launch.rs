@@ -46,7 +46,7 @@ async fn try_start(mut builder: NetworkBuilder) -> Result<Network, NetworkError>
 /// Starts a node that is configured with a voter list rather than a ticket.
 async fn start_listed(mut builder: NetworkBuilder) -> Result<Network, NetworkError> {
     check_network_name(&builder.network)?;
-    builder.limits.check()?;
+    builder.settings.limits.check()?;
     let mut voters = VoterList::new(builder.voters.clone())?;
     let secret = builder.secret.clone().transpose()?;
 
@@ -134,7 +134,7 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
         return Err(NetworkError::ConflictsWithTicket { setting });
     }
 
-    builder.limits.check()?;
+    builder.settings.limits.check()?;
     let addrs = addrs_to_bind(&builder, &ticket.voter_list()?).await?;
     let access = Access::Ticket(ticket.key, ticket.scope.clone());
     let key_seed = random_bytes(&builder);
@@ -201,20 +201,11 @@ async fn spawn_node(
             network: builder.network,
             voter,
             empty_disk: builder.empty_disk.unwrap_or_default(),
-            bootstrap_id: builder.bootstrap_id,
-            configured_by: builder.configured_by,
-
             access,
             ticket,
             transport: transport.clone(),
             write_timeout: builder.write_timeout,
-            shutdown_grace: builder.shutdown_grace,
-            timing: builder.timing,
-            log_config: builder.log_config,
-            state_config: builder.state_config,
-            limits: builder.limits,
-            job_rules: builder.job_rules,
-            clock: builder.clock,
+            settings: builder.settings,
             metrics,
             thread: node_thread,
             rng_seed,

@@ -9,15 +9,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::start::Settings;
 use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
-use crate::clock::Clock;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{
     ConfiguredBy, Contact, EmptyDisk, Secret, SecretError, Ticket, TicketScope,
 };
 use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
-use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::in_runtime;
 use crate::id::NodeId;
@@ -65,21 +64,12 @@ pub struct NetworkBuilder {
     storage: Option<DataLocation>,
     /// `None` until it is chosen, because the default depends on the addresses.
     empty_disk: Option<EmptyDisk>,
-    bootstrap_id: Option<NodeId>,
-    configured_by: ConfiguredBy,
     bind: Option<SocketAddr>,
     pub(super) relay: Option<Result<RelayUrl, String>>,
 
     write_timeout: Duration,
-    shutdown_grace: Option<Duration>,
-    timing: Timing,
-    log_config: LogConfig,
-    state_config: StateConfig,
+    settings: Settings,
 
-    limits: Limits,
-    job_rules: JobRules,
-
-    clock: Clock,
     pub(super) link_config: LinkConfig,
     #[cfg(any(test, feature = "testing"))]
     sim: Option<crate::engine::transport::sim::SimNet>,
@@ -96,18 +86,10 @@ impl NetworkBuilder {
             other_secret: None,
             storage: None,
             empty_disk: None,
-            bootstrap_id: None,
-            configured_by: ConfiguredBy::Builder,
             bind: None,
             relay: None,
             write_timeout: DEFAULT_WRITE_TIMEOUT,
-            shutdown_grace: None,
-            timing: Timing::default(),
-            log_config: LogConfig::default(),
-            state_config: StateConfig::default(),
-            limits: Limits::default(),
-            job_rules: JobRules::default(),
-            clock: Clock::default(),
+            settings: Settings::default(),
             link_config: LinkConfig::default(),
             #[cfg(any(test, feature = "testing"))]
             sim: None,
@@ -251,14 +233,14 @@ impl NetworkBuilder {
     /// No cluster starts while a voter is out of reach, or has its data in memory, on tmpfs or in a
     /// container's writable layer on overlayfs. An observer ignores the setting.
     pub fn bootstrap(mut self, id: NodeId) -> Self {
-        self.bootstrap_id = Some(id);
+        self.settings.bootstrap_id = Some(id);
         self
     }
 
     /// Makes this voter's advice name the settings of `once serve`.
     #[doc(hidden)]
     pub fn configured_by_command(mut self) -> Self {
-        self.configured_by = ConfiguredBy::Command;
+        self.settings.configured_by = ConfiguredBy::Command;
         self
     }
 
@@ -304,7 +286,7 @@ impl NetworkBuilder {
     /// The rest of a shutdown takes at most 27 seconds, and usually well under one. Allow for both
     /// in your container's termination grace period.
     pub fn shutdown_grace(mut self, grace: Duration) -> Self {
-        self.shutdown_grace = Some(grace.min(SHUTDOWN_GRACE_MAX));
+        self.settings.shutdown_grace = Some(grace.min(SHUTDOWN_GRACE_MAX));
         self
     }
 
@@ -318,7 +300,7 @@ impl NetworkBuilder {
     /// to 500 ms. After a leader has paused for up to 2 s, as in a VM migration, the timeout rises
     /// to cover such a pause, and then halves every 10 minutes.
     pub fn round_trip_ms(mut self, ms: u64) -> Self {
-        self.timing = Timing::for_round_trip_ms(ms);
+        self.settings.timing = Timing::for_round_trip_ms(ms);
         self
     }
 
@@ -326,13 +308,13 @@ impl NetworkBuilder {
     ///
     /// [`start`](Self::start) rejects a limit that is out of range.
     pub fn limits(mut self, limits: Limits) -> Self {
-        self.limits = limits;
+        self.settings.limits = limits;
         self
     }
 
     /// Sets what jobs may do on this node. By default they cannot run commands.
     pub fn job_rules(mut self, rules: JobRules) -> Self {
-        self.job_rules = rules;
+        self.settings.job_rules = rules;
         self
     }
 
@@ -413,14 +395,14 @@ impl NetworkBuilder {
     /// rotation and checkpoints within seconds.
     #[doc(hidden)]
     pub fn segment_bytes_max(mut self, bytes: u64) -> Self {
-        self.log_config.segment_bytes_max = bytes;
+        self.settings.log_config.segment_bytes_max = bytes;
         self
     }
 
     /// Sets the size at which the memtable must be flushed.
     #[cfg(test)]
     pub(crate) fn memtable_bytes_max(mut self, bytes: usize) -> Self {
-        self.state_config.memtable_bytes_max = bytes;
+        self.settings.state_config.memtable_bytes_max = bytes;
         self
     }
 
@@ -443,8 +425,8 @@ impl NetworkBuilder {
     }
 
     /// Replaces this node's wall clock, for tests.
-    pub(crate) fn clock(mut self, clock: Clock) -> Self {
-        self.clock = clock;
+    pub(crate) fn clock(mut self, clock: crate::clock::Clock) -> Self {
+        self.settings.clock = clock;
         self
     }
 
