@@ -154,20 +154,12 @@ impl<'a> BackupFile<'a> {
 
         let has_torn_log = run_blocking(move || {
             let voter = StoppedVoter::open(&dir).map_err(|error| error.into_network_error(&dir))?;
-            let has_torn_log = voter.has_torn_log();
-
             let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
-            let result = match voter.backup() {
-                Ok(Some(pages)) => {
-                    write_all(pages, output, &report, |error| to_error(&error).into())
-                }
-                Ok(None) => Err(to_error(&"it has never joined a cluster").into()),
-                Err(error) => Err(error.into()),
-            };
 
-            // Close the directory after a failure too.
-            block_on(voter.close());
-            result.map(|()| has_torn_log)
+            let pages = voter.backup()?;
+            let pages = pages.ok_or_else(|| to_error(&"it has never joined a cluster"))?;
+            write_all(pages, output, &report, |error| to_error(&error).into())?;
+            Ok(voter.has_torn_log())
         })
         .await?;
 

@@ -84,7 +84,7 @@ impl BackupWriter {
     }
 }
 
-pub(crate) fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
+pub(crate) fn corrupt(reason: impl ToString) -> BackupError {
     BackupError::Damaged(reason.to_string())
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
 /// backup may be intact.
 fn read_error(error: io::Error) -> BackupError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => corrupt(&error),
+        io::ErrorKind::UnexpectedEof => corrupt(error),
         _ => BackupError::File(error),
     }
 }
@@ -104,16 +104,16 @@ pub(crate) fn read_frame(file: &mut impl Read) -> Result<(BackupPiece, u64), Bac
     let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
     let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(corrupt(&"a frame is too long"));
+        return Err(corrupt("a frame is too long"));
     }
 
     let mut piece = vec![0; length];
     file.read_exact(&mut piece).map_err(read_error)?;
     if crc32fast::hash(&piece) != u32::from_le_bytes([c0, c1, c2, c3]) {
-        return Err(corrupt(&"a checksum does not match"));
+        return Err(corrupt("a checksum does not match"));
     }
 
-    let piece = BackupPiece::decode(&piece).map_err(|error| corrupt(&error))?;
+    let piece = BackupPiece::decode(&piece).map_err(corrupt)?;
     Ok((piece, (header.len() + length) as u64))
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn read(
     match file.read_exact(&mut magic).map_err(read_error) {
         Ok(()) if magic == *MAGIC => {}
         Err(error @ BackupError::File(_)) => return Err(error),
-        _ => return Err(corrupt(&"the magic number is missing")),
+        _ => return Err(corrupt("the magic number is missing")),
     }
 
     let mut offset = MAGIC.len() as u64;
@@ -141,7 +141,7 @@ pub(crate) fn read(
     };
 
     let BackupPiece::Head(head) = next_frame()? else {
-        return Err(corrupt(&"the header is missing"));
+        return Err(corrupt("the header is missing"));
     };
     let mut contents = BackupContents {
         head,
@@ -157,8 +157,8 @@ pub(crate) fn read(
             BackupPiece::Page(page) => {
                 pages_read += 1;
                 for row in page.rows() {
-                    let (key, value) = row.map_err(|error| corrupt(&error))?;
-                    let inspected = inspect(key, value).map_err(|error| corrupt(&error))?;
+                    let (key, value) = row.map_err(corrupt)?;
+                    let inspected = inspect(key, value).map_err(corrupt)?;
 
                     // Tickets are stored as map slots, but do not count as user data. A key begins
                     // with its table's tag, followed by the 32 bytes of its group ID.
@@ -169,7 +169,7 @@ pub(crate) fn read(
                 }
             }
             BackupPiece::End { pages } if pages == pages_read => return Ok(contents),
-            _ => return Err(corrupt(&"frames are missing")),
+            _ => return Err(corrupt("frames are missing")),
         }
     }
 }

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use futures::executor::block_on;
+
 use super::NetworkError;
 use super::voter_store::Store;
 pub(crate) use super::voter_store::{NotEmpty, StoppedError};
@@ -13,7 +15,7 @@ use crate::engine::raft::replay_entire_log;
 use crate::engine::server::BackupPages;
 use crate::engine::storage::{StateReader, StorageError};
 
-/// The data of a stopped voter, opened for reading.
+/// The data of a stopped voter, opened for reading. Dropping it blocks until its files are closed.
 pub(crate) struct StoppedVoter {
     store: Store,
     identity: Identity,
@@ -55,10 +57,6 @@ impl StoppedVoter {
         backup.map_err(|error| NetworkError::invalid_data(&self.dir, &error))
     }
 
-    pub(crate) async fn close(&self) {
-        self.store.close().await;
-    }
-
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -75,6 +73,12 @@ impl StoppedVoter {
     /// Returns the rows that a backup would hold.
     pub(crate) fn read(&self) -> Result<StateReader, StorageError> {
         self.store.state.read()
+    }
+}
+
+impl Drop for StoppedVoter {
+    fn drop(&mut self) {
+        block_on(self.store.close());
     }
 }
 

@@ -42,13 +42,13 @@ impl BackupRows {
                 return Ok(());
             };
             if index.len() == PAGES_MAX {
-                return Err(corrupt(&"it has too many pages"));
+                return Err(corrupt("it has too many pages"));
             }
 
             for (position, row) in page.rows().enumerate() {
-                let (key, _) = row.map_err(|error| corrupt(&error))?;
+                let (key, _) = row.map_err(corrupt)?;
                 if key <= last_key.as_slice() {
-                    return Err(corrupt(&"its rows are out of order"));
+                    return Err(corrupt("its rows are out of order"));
                 }
                 key.clone_into(&mut last_key);
 
@@ -83,7 +83,7 @@ impl BackupRows {
         let mut file = &self.file;
         file.seek(SeekFrom::Start(offset))?;
         let (BackupPiece::Page(page), _) = format::read_frame(&mut file)? else {
-            return Err(corrupt(&"it has changed while it was read").into());
+            return Err(corrupt("it has changed while it was read").into());
         };
 
         let rows = page.rows().map(|row| {

@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
-use futures::executor::block_on;
-
 use super::backup_rows::BackupRows;
 use super::error::{Fault, InspectError};
 use crate::clock::system_time;
@@ -92,18 +90,9 @@ pub(super) enum SourceRows {
     Directory {
         reader: StateReader,
         /// Must follow `reader`, which is dropped first.
-        _voter: Box<OpenVoter>,
+        _voter: Box<StoppedVoter>,
     },
     Backup(BackupRows),
-}
-
-/// Closes the voter's files when it is dropped.
-pub(super) struct OpenVoter(StoppedVoter);
-
-impl Drop for OpenVoter {
-    fn drop(&mut self) {
-        block_on(self.0.close());
-    }
 }
 
 impl Source {
@@ -149,8 +138,8 @@ impl Source {
         visit: &mut dyn FnMut(&[u8]),
     ) -> Result<Self, Fault> {
         // Replays the whole log in memory, so the rows may include entries that never committed.
-        let voter = Box::new(OpenVoter(StoppedVoter::open(access_path)?));
-        let reader = voter.0.read()?;
+        let voter = Box::new(StoppedVoter::open(access_path)?);
+        let reader = voter.read()?;
         let at = reader.applied().at.ok_or(Fault::NeverJoined)?;
 
         // The range covers all rows, because no table's tag is 0xff.
@@ -164,8 +153,8 @@ impl Source {
         })?;
         verified?;
 
-        let identity = voter.0.identity();
-        let retired = match voter.0.retirement() {
+        let identity = voter.identity();
+        let retired = match voter.retirement() {
             Some(Retirement::OldCopy) => Some(Retired::OldCopy),
             Some(Retirement::Diverged) => Some(Retired::Diverged),
             None => identity.is_removed.then_some(Retired::Removed),
@@ -175,13 +164,13 @@ impl Source {
             voter: Some(VoterSummary {
                 name: identity.name.clone(),
                 retired,
-                has_torn_log: voter.0.has_torn_log(),
+                has_torn_log: voter.has_torn_log(),
             }),
             cluster: identity.network_name.clone(),
             cluster_id: identity.network.map(|id| id.to_string()),
             term: at.term,
             version: Version::new(at.index),
-            written_at: voter.0.written_at(),
+            written_at: voter.written_at(),
             counts: Counts::default(),
         };
         let rows = SourceRows::Directory {
