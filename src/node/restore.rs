@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::executor::block_on;
-use tokio::sync::oneshot;
 
 use super::NetworkError;
 use super::voter_store::{IDENTITY, Store, check_empty, is_data};
@@ -23,7 +22,7 @@ use crate::engine::state_machine::task::{ClaimId, Failure};
 use crate::engine::state_machine::{self, Command, Op};
 use crate::engine::storage::{
     AtomicFile, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, OpenError, StateConfig,
-    StatePage, StorageError, Vote, VoterState,
+    StatePage, StorageError, Vote, VoterState, write_waiter,
 };
 use crate::engine::transport::PeerKey;
 use crate::id::{GroupId, NetworkId, NodeId, Version};
@@ -257,9 +256,9 @@ impl RestoringVoter {
             node: id,
             committed: false,
         };
-        let (tx, rx) = oneshot::channel();
-        log.save_vote(vote, move |result| drop(tx.send(result)));
-        let result = rx.await.unwrap_or(Err(StorageError::Closed));
+        let (on_durable, durable) = write_waiter();
+        log.save_vote(vote, on_durable);
+        let result = durable.await;
         log.close().await;
         result.map_err(|error| self.storage_error(error))
     }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use futures::{Stream, TryStreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use tokio::sync::oneshot;
 
 use super::config::{APPLY_BATCH_BYTES, MESSAGE_BYTES_MAX};
 use super::leadership::election::ElectionTimer;
@@ -16,7 +15,7 @@ use super::types::{
     LogId, RaftEntry, RaftVote, Types, decode_entry, encode_entry, from_raft_vote, log_id,
     position, to_raft_vote,
 };
-use crate::engine::storage::{Log, LogEntry, LogPosition, StorageError};
+use crate::engine::storage::{Log, LogEntry, LogPosition, StorageError, write_waiter};
 
 #[derive(Clone)]
 pub(super) struct LogStore {
@@ -180,15 +179,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        let (tx, rx) = oneshot::channel();
-        // The receiver is gone only if openraft canceled the call.
-        let on_durable = move |result: Result<(), StorageError>| drop(tx.send(result));
+        let (on_durable, durable) = write_waiter();
 
         // The election timer is notified both before and after the fsync: see `on_vote`.
         let vote = from_raft_vote(vote);
         self.election.on_vote(vote);
         self.log.save_vote(vote, on_durable);
-        let result = rx.await.unwrap_or(Err(StorageError::Closed));
+        let result = durable.await;
         self.election.on_vote(vote);
 
         Ok(result?)

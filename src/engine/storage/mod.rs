@@ -42,7 +42,7 @@ pub(crate) use files::{DISPLACED, DataDir, forbid_fsync_on_this_thread};
 pub(crate) use log::fuzzing;
 pub(crate) use log::{
     DEFAULT_SEGMENT_BYTES, ENTRY_BYTES_MAX, HANG_TIMEOUT, Log, LogConfig, LogSummary,
-    LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT,
+    LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT, write_waiter,
 };
 pub(crate) use memory::MemoryDisk;
 pub(crate) use overlay::Overlay;

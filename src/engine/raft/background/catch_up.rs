@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify, oneshot};
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use pipeline::{SpooledPages, TransferError, send_pages};
@@ -35,7 +35,7 @@ use crate::engine::raft::types::{
 };
 use crate::engine::raft::{Raft, history};
 use crate::engine::storage::{
-    Log, LogPosition, PageRequest, SnapshotComparison, StatePage, Vote, VoterState,
+    Log, LogPosition, PageRequest, SnapshotComparison, StatePage, Vote, VoterState, write_waiter,
 };
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -291,9 +291,9 @@ async fn may_install(raft: &Raft, leader: Vote, at: LogPosition) -> bool {
 
 /// Waits until the log is durable. Returns `false` if the disk has failed.
 async fn flush_log(log: &Log) -> bool {
-    let (tx, rx) = oneshot::channel();
-    log.flush(|result| drop(tx.send(result)));
-    matches!(rx.await, Ok(Ok(())))
+    let (on_durable, durable) = write_waiter();
+    log.flush(on_durable);
+    durable.await.is_ok()
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 pub(crate) use config::{DEFAULT_SEGMENT_BYTES, LogConfig, LogWriterMode};
@@ -50,7 +50,7 @@ pub(crate) use recovery::LogSummary;
 use self::entries::EntrySource;
 use self::fsync_latency::OVERDUE_TIMEOUT_MIN;
 use self::group_commit::GroupCommit;
-use self::queue::Completion;
+use self::queue::{Completion, WriteResult};
 use self::record::LogRecord;
 use self::recovery::Recovered;
 use self::shared::SharedLog;
@@ -72,6 +72,15 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The log is idle once this many checks in a row have found no progress. By then the peers have
 /// reported their last records.
 const IDLE_CHECKS: u32 = 2;
+
+/// Returns a callback for a write to the log, and a future for the result that it receives.
+pub(crate) fn write_waiter() -> (impl FnOnce(WriteResult), impl Future<Output = WriteResult>) {
+    let (tx, rx) = oneshot::channel();
+    // The receiver is gone only if the caller was canceled.
+    let callback = |result| drop(tx.send(result));
+    let received = async { rx.await.unwrap_or(Err(StorageError::Closed)) };
+    (callback, received)
+}
 
 /// A cloneable handle to the log. If the last one is dropped without [`Log::close`], queued records
 /// are still written.
@@ -259,7 +268,7 @@ impl Log {
     pub(crate) fn append(
         &self,
         entries: Vec<LogEntry>,
-        callback: impl FnOnce(Result<(), StorageError>) + Send + 'static,
+        callback: impl FnOnce(WriteResult) + Send + 'static,
     ) {
         let records = entries.into_iter().map(LogRecord::Entry).collect();
         self.0.shared.push(records, Some(Completion::new(callback)));
@@ -269,7 +278,7 @@ impl Log {
     pub(crate) fn save_vote(
         &self,
         vote: Vote,
-        callback: impl FnOnce(Result<(), StorageError>) + Send + 'static,
+        callback: impl FnOnce(WriteResult) + Send + 'static,
     ) {
         let callback = Completion::new(callback);
         self.0
@@ -304,7 +313,7 @@ impl Log {
     }
 
     /// Calls `callback` once everything queued so far is durable.
-    pub(crate) fn flush(&self, callback: impl FnOnce(Result<(), StorageError>) + Send + 'static) {
+    pub(crate) fn flush(&self, callback: impl FnOnce(WriteResult) + Send + 'static) {
         self.0
             .shared
             .push(Vec::new(), Some(Completion::new(callback)));

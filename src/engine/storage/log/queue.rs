@@ -10,24 +10,27 @@ use crate::engine::storage::StorageError;
 /// A batch accepts no further record once it reaches this size.
 const WRITE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-type Callback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+/// Whether a write has become durable.
+pub(crate) type WriteResult = Result<(), StorageError>;
+
+type Callback = Box<dyn FnOnce(WriteResult) + Send>;
 
 /// A callback that runs exactly once. If it is dropped, it runs with an error, because the caller
 /// would otherwise hang.
 pub(super) struct Completion(Option<Callback>);
 
 impl Completion {
-    pub(super) fn new(callback: impl FnOnce(Result<(), StorageError>) + Send + 'static) -> Self {
+    pub(super) fn new(callback: impl FnOnce(WriteResult) + Send + 'static) -> Self {
         Self(Some(Box::new(callback)))
     }
 
     /// Runs the callback and returns `false` if it panicked. The panic is caught so that the other
     /// callbacks still run.
-    pub(super) fn complete(mut self, result: Result<(), StorageError>) -> bool {
+    pub(super) fn complete(mut self, result: WriteResult) -> bool {
         self.call(result)
     }
 
-    fn call(&mut self, result: Result<(), StorageError>) -> bool {
+    fn call(&mut self, result: WriteResult) -> bool {
         match self.0.take() {
             Some(callback) => catch_unwind(AssertUnwindSafe(|| callback(result))).is_ok(),
             None => true,
@@ -168,7 +171,7 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Runs all callbacks and returns `false` if any panicked.
-    pub(super) fn complete(self, result: &Result<(), StorageError>) -> bool {
+    pub(super) fn complete(self, result: &WriteResult) -> bool {
         let mut all_returned = true;
         for completion in self.completions {
             if !completion.complete(result.clone()) {
