@@ -501,3 +501,15 @@ fn pod_without_a_ticket_is_warned() {
     assert!(warned.err.contains("--ticket-file"), "{warned:?}");
     warned.expect(0);
 }
+
+#[apply(test_case!)]
+fn warning_about_the_report_is_json_with_the_option() {
+    let run = Lab::new().once("run a --json --report missing/report -- true");
+    let warning = run
+        .err
+        .lines()
+        .find(|line| line.contains("cannot write the report"));
+    let warning: serde_json::Value = serde_json::from_str(warning.unwrap()).unwrap();
+    assert!(warning["message"].is_string(), "{run:?}");
+    run.expect(0);
+}

@@ -6,10 +6,6 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args};
 use raft_once::internal::{RelayUrl, duration};
-use serde::Serialize;
-
-use crate::error::{CliError, ExitResult};
-use crate::output::console;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
@@ -44,20 +40,5 @@ pub(super) struct CommonArgs {
 impl CommonArgs {
     pub(super) fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
-    }
-
-    /// Prints a note or warning to standard error, in the format that `--json` selects.
-    pub(super) fn note(&self, text: impl AsRef<str>) {
-        console::note(self.json, text.as_ref());
-    }
-
-    /// Prints an error to standard error, in the format that `--json` selects.
-    pub(super) fn print_error(&self, error: &CliError) {
-        console::error(self.json, error);
-    }
-
-    /// Prints `value` with `--json`, and otherwise `text`.
-    pub(super) fn print_result(&self, value: &impl Serialize, text: String) -> ExitResult {
-        console::print_result(self.json, value, || text)
     }
 }

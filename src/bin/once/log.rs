@@ -37,14 +37,14 @@ impl Write for EscapingWriter {
 
 /// Parses `RUST_LOG`, skipping unsupported directives: they may be meant for the command, which may
 /// accept a richer syntax.
-fn filter_from_env(common: &CommonArgs) -> Option<Targets> {
+fn filter_from_env() -> Option<Targets> {
     let text = std::env::var(LOG_FILTER_ENV).ok()?;
     let parts = text.split(',').filter(|part| !part.is_empty());
     let (supported, unsupported): (Vec<&str>, Vec<&str>) =
         parts.partition(|part| part.parse::<Targets>().is_ok());
     if !unsupported.is_empty() {
         let unsupported = unsupported.join(",");
-        common.note(format!(
+        console::note(format!(
             "ignoring unsupported directives in {LOG_FILTER_ENV}: {unsupported}"
         ));
     }
@@ -67,7 +67,7 @@ fn crate_filter(level: Level) -> Targets {
 /// Returns the filter. The level comes from `-v`, then `RUST_LOG`, then `default_level`. A target
 /// that `RUST_LOG` turns off stays off in each case, because it may carry secrets.
 fn filter(common: &CommonArgs, default_level: Option<Level>) -> Option<Targets> {
-    let from_env = filter_from_env(common).unwrap_or_default();
+    let from_env = filter_from_env().unwrap_or_default();
     let (off, on): (Vec<_>, Vec<_>) = from_env
         .iter()
         .partition(|(_, level)| *level == LevelFilter::OFF);

@@ -31,6 +31,7 @@ use clap::{ArgMatches, Command, CommandFactory, Parser};
 use commands::koncli::{self, KoncliArgs};
 use commands::{OnceArgs, help, ignored};
 use error::USAGE;
+use output::console;
 
 /// When the program is invoked under this name, it emulates koncli's command line.
 const KONCLI: &str = "koncli";
@@ -45,11 +46,12 @@ fn main() -> ExitCode {
 
     let is_koncli = name.is_some_and(|name| name == KONCLI);
 
-    let (result, json) = if is_koncli {
+    let result = if is_koncli {
         match parse::<KoncliArgs>(KoncliArgs::command(), &args) {
             Ok((parsed, matches)) => {
+                console::set_json(parsed.common.json);
                 ignored::report_koncli(&parsed, &matches);
-                (koncli::dispatch(&parsed, &matches), parsed.common.json)
+                koncli::dispatch(&parsed, &matches)
             }
             Err(error) => {
                 let exit_code = report_parse_error(&error);
@@ -65,13 +67,14 @@ fn main() -> ExitCode {
             .or_else(|_| parse(help::with_groups(OnceArgs::command()), &args));
         match parsed {
             Ok((once, matches)) => {
+                console::set_json(once.common.json);
                 ignored::report(&once, &matches);
-                (commands::dispatch(&once), once.common.json)
+                commands::dispatch(&once)
             }
             Err(error) => {
                 let exit_code = report_parse_error(&error);
                 if error.use_stderr() && lacks_command_separator(&args) {
-                    output::console::note(false, "put `--` before the command");
+                    console::note("put `--` before the command");
                 }
                 return exit_code;
             }
@@ -81,7 +84,7 @@ fn main() -> ExitCode {
     let code = match result {
         Ok(code) => code,
         Err(error) => {
-            output::console::error(json, &error);
+            console::error(&error);
             error.code
         }
     };

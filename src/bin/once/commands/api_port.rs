@@ -234,7 +234,7 @@ pub(super) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
     if args.with_token {
         drop(dir);
-        return console::print_secret(common.json, &dashboard_url);
+        return console::print_secret(&dashboard_url);
     }
 
     // A browser's arguments are visible to all users of the machine, so pass the token through a
@@ -310,5 +310,5 @@ pub(super) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResu
         }],
         "current-context": "once",
     });
-    console::print_secret(common.json, &format!("{config}\n"))
+    console::print_secret(&format!("{config}\n"))
 }

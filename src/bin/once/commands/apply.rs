@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
+use crate::output::console;
 use crate::output::progress::Progress;
 use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::resource::manifest::Manifest;
@@ -63,14 +64,14 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         let text = format!(
             "the namespace {requested} has no effect on {name}: its manifest names {declared}"
         );
-        common.note(text);
+        console::note(text);
     }
 
     let applied = if desired.is_empty() {
         Vec::new()
     } else {
         let store = TaskStore::open(common).await?;
-        let applied = store.apply(&desired, Progress::new(common.json)).await;
+        let applied = store.apply(&desired, Progress::new()).await;
         store.close().await;
         applied?
     };
@@ -80,12 +81,12 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
             warning: Some(warning),
         } = result
         {
-            common.note(warning);
+            console::note(warning);
         }
     }
     for other in &manifest.others {
         let text = format!("{other} is not a Once, and is left for `kubectl apply`");
-        common.note(text);
+        console::note(text);
     }
 
     let mut objects = Vec::new();
@@ -98,5 +99,5 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         }));
         text += &format!("once {} {result}\n", task.name);
     }
-    common.print_result(&objects, text)
+    console::print_result(&objects, text)
 }

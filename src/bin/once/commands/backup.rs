@@ -56,7 +56,7 @@ pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
     let saved = match &args.data_dir {
         Some(dir) => {
             let dir = OwnedDir::enter(dir)?;
-            let output = with_progress(&file.file, "reading the data directory", common);
+            let output = with_progress(&file.file, "reading the data directory");
             let saved = output.save_stopped(dir.path()).await;
             saved
                 .map_err(|error| dir.restore_display_path(to_cli_error("write", &file.path, error)))
@@ -70,7 +70,7 @@ pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
             Some(_) => format!("the backup is saved, but {warning}"),
             None => format!("the backup is saved, but an earlier try failed: {warning}"),
         };
-        common.note(text);
+        console::note(text);
     }
     if args.data_dir.is_some() {
         let text = format!(
@@ -78,9 +78,9 @@ pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
              backup's time. `once inspect` compares it with the data of other voters",
             saved.version, saved.term
         );
-        common.note(text);
+        console::note(text);
     }
-    print_summary(common, &saved, "saved")
+    print_summary(&saved, "saved")
 }
 
 /// Refuses to replace a file of the data directory, unless that is an earlier backup.
@@ -127,7 +127,7 @@ async fn save_from(
     common: &CommonArgs,
 ) -> Result<Backup, BackupError> {
     let deadline = Instant::now() + common.answer_within;
-    let output = with_progress(file, "waiting for a voter's data", common);
+    let output = with_progress(file, "waiting for a voter's data");
 
     loop {
         match output.save(network).await {
@@ -142,8 +142,8 @@ async fn save_from(
 }
 
 /// Returns a handle that shows the progress of its work until it is dropped, beginning with `text`.
-fn with_progress<'a>(file: &'a File, text: &str, common: &CommonArgs) -> BackupFile<'a> {
-    let progress = Progress::new(common.json);
+fn with_progress<'a>(file: &'a File, text: &str) -> BackupFile<'a> {
+    let progress = Progress::new();
     progress.spin(text);
 
     BackupFile::with_progress(file, move |step, bytes, total| match step {
@@ -192,12 +192,12 @@ pub(super) struct RestoreArgs {
     voter: String,
 }
 
-pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResult {
+pub(super) async fn restore(args: &RestoreArgs) -> ExitResult {
     let file = File::open(&args.file).map_err(|error| CliError::file("read", &args.file, error))?;
     let read_error = |error| to_cli_error("read", &args.file, error);
 
     // Validate the backup before creating the data directory.
-    let input = with_progress(&file, "reading the backup", common);
+    let input = with_progress(&file, "reading the backup");
     input.check().await.map_err(read_error)?;
 
     let dir = OwnedDir::enter(&args.data_dir)?;
@@ -205,7 +205,7 @@ pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
     let restored = restored.map_err(|error| dir.restore_display_path(read_error(error)))?;
     drop((dir, input));
 
-    print_summary(common, &restored, "restored")?;
+    print_summary(&restored, "restored")?;
     let text = format!(
         "changes after version {} are lost, and {} jobs are paused. Start this voter with a new \
          secret: with the old one, returning old voters take over and revoked tickets work again. \
@@ -213,11 +213,11 @@ pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
          set`: see docs/recovery.md#disaster-recovery",
         restored.version, restored.active_jobs
     );
-    common.note(text);
+    console::note(text);
     Ok(0)
 }
 
-fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResult {
+fn print_summary(backup: &Backup, action: &str) -> ExitResult {
     let at = console::format_time(backup.at);
     let Backup {
         network,
@@ -240,7 +240,7 @@ fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResu
         "{action}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} jobs\n",
         console::escape(network)
     );
-    common.print_result(&summary, text)
+    console::print_result(&summary, text)
 }
 
 /// A temporary file that is renamed into place when it is complete. It stays locked until then, so

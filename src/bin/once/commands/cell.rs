@@ -12,7 +12,6 @@ use raft_once::{Once, OnceConfig, OnceError};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::args::CommonArgs;
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
 use crate::error::{CliError, ExitResult, RUNNING};
 use crate::local::LocalCells;
@@ -53,7 +52,7 @@ pub(super) struct CellArgs {
     timeout: Option<Duration>,
 }
 
-pub(super) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs) -> ExitResult {
+pub(super) async fn cell(store: &TaskStore, args: &CellArgs) -> ExitResult {
     let name = &*args.name;
     if name.is_empty() {
         return Err(CliError::usage("the cell name must not be empty"));
@@ -62,7 +61,7 @@ pub(super) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
     let proposed = args.value.as_deref().map(read_value_arg).transpose()?;
     let value = match (proposed, args.wait) {
         (Some(value), _) => {
-            store.check_durability(common.json)?;
+            store.check_durability()?;
             match store {
                 TaskStore::Cluster(cluster) => write(cluster, name, value).await?,
                 TaskStore::Local(local) => LocalCells(local).write(name, &value)?,
@@ -87,7 +86,7 @@ pub(super) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
         }
     };
 
-    print_value(common, name, &value)
+    print_value(name, &value)
 }
 
 /// Reads and validates the value argument. `-` means standard input.
@@ -187,8 +186,8 @@ async fn read_after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Cl
 }
 
 /// Prints the value verbatim. On a terminal, it escapes control characters and appends a newline.
-fn print_value(common: &CommonArgs, name: &str, value: &[u8]) -> ExitResult {
-    if common.json {
+fn print_value(name: &str, value: &[u8]) -> ExitResult {
+    if console::is_json() {
         let (key, text) = cell_value::json_field(value);
         return console::print_json(&json!({ "name": name, key: text }));
     }

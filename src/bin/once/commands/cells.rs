@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::members::require_cluster;
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
 use crate::store::TaskStore;
@@ -48,11 +47,11 @@ pub(super) struct GetCellArgs {
     pub(super) raw: bool,
 }
 
-pub(super) async fn cells(store: &TaskStore, common: &CommonArgs, args: &CellsArgs) -> ExitResult {
+pub(super) async fn cells(store: &TaskStore, args: &CellsArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
     match &args.command {
-        None => list(cluster, common).await,
-        Some(CellsCommand::Get(args)) => get(cluster, common, args).await,
+        None => list(cluster).await,
+        Some(CellsCommand::Get(args)) => get(cluster, args).await,
     }
 }
 
@@ -88,11 +87,11 @@ fn as_json(cluster: &Cluster, cell: &DecidedCell) -> Value {
 
 /// Prints all cells. There may be millions, so each page is printed before the next one is
 /// requested.
-async fn list(cluster: &Cluster, common: &CommonArgs) -> ExitResult {
+async fn list(cluster: &Cluster) -> ExitResult {
     let mut is_first = true;
     let mut cells = DecidedCells::new(&cluster.network, "");
     while let Some(cell) = next_with_retry(cluster, &mut cells).await? {
-        if common.json {
+        if console::is_json() {
             console::print_json(&as_json(cluster, &cell))?;
             continue;
         }
@@ -116,7 +115,7 @@ async fn list(cluster: &Cluster, common: &CommonArgs) -> ExitResult {
 
 /// Prints one cell with its value. Cells of different types can share an ID, and `--type` then
 /// selects one.
-async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> ExitResult {
+async fn get(cluster: &Cluster, args: &GetCellArgs) -> ExitResult {
     // Convert the ID to its stored form, in which a long ID is replaced by its digest.
     let id = DecidedCell::id_of(&StoreId::from(args.id.as_str()));
     let mut cells = DecidedCells::new(&cluster.network, id.as_str());
@@ -171,16 +170,15 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
         object["json"] = json;
     }
 
-    console::print_result(common.json, &object, || {
-        format!(
-            "id:      {}\ntype:    {}\ndecided: {} by {}, version {}\nvalue:   {} bytes: {}\n",
-            console::escape(&cell.id),
-            console::escape(&cell.type_name),
-            console::format_time(cell.proposed_at),
-            proposer_name(cluster, cell),
-            cell.version,
-            value.len(),
-            display_value,
-        )
-    })
+    let text = format!(
+        "id:      {}\ntype:    {}\ndecided: {} by {}, version {}\nvalue:   {} bytes: {}\n",
+        console::escape(&cell.id),
+        console::escape(&cell.type_name),
+        console::format_time(cell.proposed_at),
+        proposer_name(cluster, cell),
+        cell.version,
+        value.len(),
+        display_value,
+    );
+    console::print_result(&object, text)
 }

@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::tasks::print_action;
 use super::{run, task_names};
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, RUNNING, describe_outcome};
 use crate::local::ClaimHolder;
 use crate::output::console;
@@ -43,14 +42,14 @@ pub(super) struct ClaimArgs {
 }
 
 /// Claims a task for a script, and prints the claim ID that `once finish` needs.
-pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimArgs) -> ExitResult {
+pub(super) async fn claim(store: &TaskStore, args: &ClaimArgs) -> ExitResult {
     let spec = TaskSpec {
         ttl_ms: args.ttl.map(|ttl| ttl.as_millis() as u64),
         ..TaskSpec::default()
     };
-    store.check_durability(common.json)?;
-    task_names::warn_if_prefixed(store, common, &args.name).await;
-    warn_if_ttl_ignored(store, common, args).await?;
+    store.check_durability()?;
+    task_names::warn_if_prefixed(store, &args.name).await;
+    warn_if_ttl_ignored(store, args).await?;
 
     let id = new_claim_id();
     let stop = CancellationToken::new();
@@ -65,12 +64,12 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
                 "attempt": held.attempt.number,
                 "version": held.attempt.version.as_u64(),
             });
-            let printed = common.print_result(&claimed, format!("{}\n", held.attempt.claim));
+            let printed = console::print_result(&claimed, format!("{}\n", held.attempt.claim));
 
             // The task is claimed even if printing fails, so the error must contain the claim ID.
             printed.map_err(|_| {
                 let name = &args.name;
-                let finish = console::task_hint(common.namespace(), "finish", name);
+                let finish = console::task_hint(store.namespace(), "finish", name);
                 let message = format!(
                     "{name} is claimed, but the claim ID could not be printed: finish it with \
                      `{finish} --claim {}`",
@@ -80,7 +79,7 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
             })
         }
         TaskClaim::Elsewhere(status) if status.state == State::Abandoned => {
-            Err(run::abandoned_error(common, &status))
+            Err(run::abandoned_error(store.namespace(), &status))
         }
         TaskClaim::Elsewhere(status) => {
             let message = format!(
@@ -102,16 +101,12 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
 }
 
 /// Warns if `--ttl` differs from the TTL that the task was created with, which it keeps.
-async fn warn_if_ttl_ignored(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &ClaimArgs,
-) -> Result<(), CliError> {
+async fn warn_if_ttl_ignored(store: &TaskStore, args: &ClaimArgs) -> Result<(), CliError> {
     if args.ttl.is_some()
         && let Some(task) = store.status(&args.name).await?
         && task.ttl != args.ttl
     {
-        common.note("--ttl has no effect: the task exists, and keeps its TTL");
+        console::note("--ttl has no effect: the task exists, and keeps its TTL");
     }
     Ok(())
 }
@@ -156,11 +151,7 @@ impl OutcomeArgs {
     }
 }
 
-pub(super) async fn finish(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &FinishArgs,
-) -> ExitResult {
+pub(super) async fn finish(store: &TaskStore, args: &FinishArgs) -> ExitResult {
     let outcome = args.outcome.to_outcome();
     let name = task_names::resolve(store, &args.name).await?;
     let status = store.finish(&name, args.claim, outcome.clone()).await?;
@@ -175,5 +166,5 @@ pub(super) async fn finish(
         );
         return Err(CliError::failed(message));
     }
-    print_action(common, &status, "recorded")
+    print_action(store.namespace(), &status, "recorded")
 }

@@ -3,8 +3,8 @@
 use nix::sys::signal::Signal;
 use raft_once::task::{Failure, Outcome};
 
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, outcome_exit_code, signal_from_exit_code};
+use crate::output::console;
 use crate::output::stderr;
 use crate::process::child;
 
@@ -29,12 +29,12 @@ impl CommandExit {
 
 /// Returns the exit code, unless a termination signal has ended the command or the wait for it.
 /// This process then ends by the same signal.
-pub(super) fn conclude(result: Result<CommandExit, CliError>, common: &CommonArgs) -> ExitResult {
+pub(super) fn conclude(result: Result<CommandExit, CliError>) -> ExitResult {
     let (code, signal) = match result {
         Ok(exit) => (exit.code, exit.signal),
         // `reraise` normally does not return, so print the error here instead of in `main`.
         Err(error) => {
-            common.print_error(&error);
+            console::error(&error);
             (error.code, signal_from_exit_code(error.code))
         }
     };

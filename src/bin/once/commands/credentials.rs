@@ -13,7 +13,6 @@ use raft_once::admin::Permission;
 use raft_once::{Network, NetworkBuilder, Secret, SecretError, Ticket, TicketScope};
 
 use super::api_port::wait_for_file_blocking;
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
 use crate::files::secret_file;
 use crate::local::{create_state_dir, own_voter, refuse_container_layer, state_dir};
@@ -187,10 +186,10 @@ pub(super) struct SecretArgs {
     out: Option<PathBuf>,
 }
 
-pub(super) fn new_secret(args: &SecretArgs, common: &CommonArgs) -> ExitResult {
+pub(super) fn new_secret(args: &SecretArgs) -> ExitResult {
     let secret = Secret::generate().to_hex();
     let Some(path) = &args.out else {
-        return console::print_secret(common.json, &format!("{secret}\n"));
+        return console::print_secret(&format!("{secret}\n"));
     };
 
     if let Some(dir) = path.parent() {

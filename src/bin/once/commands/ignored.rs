@@ -14,6 +14,7 @@ use super::list::OutputArgs;
 use super::serve::ServeArgs;
 use super::{OnceArgs, OnceCommand};
 use crate::args::CommonArgs;
+use crate::output::console;
 use crate::output::format::OutputFormat;
 
 /// An option: its ID in clap, its flag, and its environment variable (empty if it has none).
@@ -211,12 +212,10 @@ impl<'a> OptionCheck<'a> {
 
         // Nothing else would show this mistake before a disk is lost.
         if is_set("RAFT_ONCE_EMPTY_DISK") && args.empty_disk.is_none() {
-            self.common
-                .note("RAFT_ONCE_EMPTY_DISK has no effect: `once serve` reads ONCE_EMPTY_DISK");
+            console::note("RAFT_ONCE_EMPTY_DISK has no effect: `once serve` reads ONCE_EMPTY_DISK");
         }
         if is_set("RAFT_ONCE_BOOTSTRAP") && args.bootstrap.is_none() {
-            self.common
-                .note("RAFT_ONCE_BOOTSTRAP has no effect: `once serve` reads ONCE_BOOTSTRAP");
+            console::note("RAFT_ONCE_BOOTSTRAP has no effect: `once serve` reads ONCE_BOOTSTRAP");
         }
 
         match &args.jobs {
@@ -272,8 +271,8 @@ impl<'a> OptionCheck<'a> {
     fn check_output_format(&self, output_args: &OutputArgs) {
         match output_args.output {
             OutputFormat::Table => {}
-            OutputFormat::Json if self.common.json => {}
-            _ if output_args.watch => self.common.note(
+            OutputFormat::Json if console::is_json() => {}
+            _ if output_args.watch => console::note(
                 "--output applies only to the first listing; changes are printed as text, or as \
                  JSON with --json",
             ),
@@ -293,15 +292,13 @@ impl<'a> OptionCheck<'a> {
         let Setting(id, ..) = TICKET_FILE;
         if self.matches.value_source(id) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET")
         {
-            self.common
-                .note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
+            console::note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
         }
     }
 
     fn check_shadowed_secret(&self, cluster: &ClusterArgs) {
         if cluster.secret_file.is_some() && is_set("ONCE_SECRET") {
-            self.common
-                .note("ONCE_SECRET has no effect: the secret file takes precedence");
+            console::note("ONCE_SECRET has no effect: the secret file takes precedence");
         }
     }
 
@@ -321,7 +318,7 @@ impl<'a> OptionCheck<'a> {
             Some(ValueSource::EnvVariable) if includes_env => variable,
             _ => return,
         };
-        self.common.note(format!("{name} has no effect: {reason}"));
+        console::note(format!("{name} has no effect: {reason}"));
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::credentials::{ClusterArgs, cluster_builder};
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
+use crate::output::console;
 use crate::store::cluster::{join, leave};
 use crate::store::load_ticket;
 
@@ -48,7 +49,7 @@ pub(super) async fn init(args: &InitArgs, common: &CommonArgs) -> ExitResult {
     } else {
         format!("the cluster {id} already exists, so nothing was changed\n")
     };
-    common.print_result(&object, text)
+    console::print_result(&object, text)
 }
 
 /// Starts an observer with the ticket or with the secret. Refuses both together, because they may
@@ -92,7 +93,7 @@ async fn wait_for_cluster(network: &Network, common: &CommonArgs) -> Result<Init
                 return format!("no cluster has started: {current}");
             }
             if current != reported {
-                common.note(format!("waiting: {current}"));
+                console::note(format!("waiting: {current}"));
                 reported = current;
             }
         }

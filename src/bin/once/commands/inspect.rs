@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use raft_once::internal::inspect::{self, SOURCES_MAX, Source};
 
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
 use crate::files::owner::OwnedDir;
 use crate::output::console;
@@ -62,19 +61,19 @@ pub(super) struct InspectArgs {
     names: Vec<String>,
 }
 
-pub(super) fn inspect(args: &InspectArgs, common: &CommonArgs) -> ExitResult {
+pub(super) fn inspect(args: &InspectArgs) -> ExitResult {
     if args.sources.len() > SOURCES_MAX {
         return Err(CliError::usage(format!(
             "at most {SOURCES_MAX} sources can be compared at a time: leave out the oldest backups"
         )));
     }
 
-    let mut notes = ProgressNotes::new(common.json);
+    let mut notes = ProgressNotes::new();
     let sources = open_all(args, &mut notes)?;
     check_cluster_names(&sources)?;
 
     if args.entries {
-        warn_about_torn_logs(&sources, common);
+        warn_about_torn_logs(&sources);
         return entries::print(&sources, &args.names, &mut notes);
     }
 
@@ -82,7 +81,7 @@ pub(super) fn inspect(args: &InspectArgs, common: &CommonArgs) -> ExitResult {
     drop(notes);
 
     let summary = report::to_json(&sources, &comparison);
-    common.print_result(&summary, report::to_text(&sources, &comparison))
+    console::print_result(&summary, report::to_text(&sources, &comparison))
 }
 
 /// Opens every source. The error names all that fail, so that one run reveals them.
@@ -139,11 +138,11 @@ fn open(path: &Path, notes: &mut ProgressNotes) -> Result<Source, CliError> {
 }
 
 /// Warns about torn logs on standard error, because `--entries` omits the report that lists them.
-fn warn_about_torn_logs(sources: &[Source], common: &CommonArgs) {
+fn warn_about_torn_logs(sources: &[Source]) {
     for summary in sources.iter().map(Source::summary) {
         if summary.voter.as_ref().is_some_and(|it| it.has_torn_log) {
             let text = format!("{}: {}", summary.path.display(), report::TORN_LOG);
-            common.note(text);
+            console::note(text);
         }
     }
 }

@@ -156,12 +156,12 @@ struct Input {
 }
 
 impl Input {
-    fn read(command: &JobsCommand, common: &CommonArgs) -> Result<Self, CliError> {
+    fn read(command: &JobsCommand) -> Result<Self, CliError> {
         let mut input = Self::default();
         match command {
             JobsCommand::Create { file } => input.documents.push(Document::read(file)?),
             JobsCommand::Apply { files, .. } => {
-                (input.documents, input.exit_code) = read_all(common, files)?;
+                (input.documents, input.exit_code) = read_all(files)?;
             }
             JobsCommand::OnFailure { file, .. } => {
                 input.on_failure = file.as_deref().map(read_json).transpose()?;
@@ -174,7 +174,7 @@ impl Input {
 
 pub(super) async fn jobs(args: &JobsArgs, common: &CommonArgs) -> ExitResult {
     // Read the files before connecting, so that input errors fail fast.
-    let input = Input::read(&args.command, common)?;
+    let input = Input::read(&args.command)?;
 
     let ticket = match load_ticket(common)? {
         Some(ticket) => Some(ticket),
@@ -234,7 +234,7 @@ async fn dispatch(
         JobsCommand::List { failed } => {
             let mut statuses = request(common, || jobs.list()).await?;
             statuses.retain(|job| !failed || needs_attention(job));
-            print_list(common, statuses)
+            print_list(statuses)
         }
         JobsCommand::Get(args) => {
             print_pretty_json(&find(jobs, common, &args.name).await?.to_json())
@@ -242,38 +242,38 @@ async fn dispatch(
         JobsCommand::History { job, limit } => {
             let id = id_of(&job.name).await?;
             let executions = || jobs.executions(id, None, *limit);
-            print_history(common, &request(common, executions).await?)
+            print_history(&request(common, executions).await?)
         }
         JobsCommand::Pause(args) => {
             let id = id_of(&args.name).await?;
-            print_changed(common, &request(common, || jobs.pause(id)).await?, "paused")
+            print_changed(&request(common, || jobs.pause(id)).await?, "paused")
         }
         JobsCommand::Resume(args) => {
             let id = existing_id(&args.name).await?;
             let job = jobs.resume(id).await?;
-            print_schedule(common, &job);
-            print_changed(common, &job, "resumed")
+            print_schedule(&job);
+            print_changed(&job, "resumed")
         }
         JobsCommand::RunNow(args) => {
             let id = existing_id(&args.name).await?;
             let job = jobs.run_now(id).await?;
             for note in notes(&job) {
-                common.note(note);
+                console::note(note);
             }
-            print_changed(common, &job, "asked to run")
+            print_changed(&job, "asked to run")
         }
         JobsCommand::Stop(args) => {
             let stopped = jobs.stop(existing_id(&args.name).await?).await?;
-            if stopped.is_empty() && !common.json {
-                common.note("no execution was running");
+            if stopped.is_empty() && !console::is_json() {
+                console::note("no execution was running");
                 return Ok(0);
             }
-            print_history(common, &stopped)
+            print_history(&stopped)
         }
         JobsCommand::Delete(args) => {
             let id = id_of(&args.name).await?;
             request(common, || jobs.delete(id)).await?;
-            confirm_on_terminal(common, &format!("job {} deleted", args.name))
+            confirm_on_terminal(&format!("job {} deleted", args.name))
         }
         JobsCommand::OnFailure { none, .. } => {
             let text = input.on_failure.as_deref();
@@ -289,11 +289,11 @@ async fn dispatch(
 async fn print_on_failure(jobs: &Jobs, common: &CommonArgs) -> ExitResult {
     match request(common, || jobs.on_failure()).await? {
         Some(action) => print_pretty_json(&action),
-        None if common.json => print_pretty_json(&Value::Null),
+        None if console::is_json() => print_pretty_json(&Value::Null),
         None => {
             let note = "the namespace has no failure notification; a job's onFailure and `once \
                         serve --on-failure` still apply";
-            common.note(note);
+            console::note(note);
             Ok(0)
         }
     }
@@ -311,17 +311,17 @@ async fn find(jobs: &Jobs, common: &CommonArgs, name: &str) -> Result<Status, Cl
     })
 }
 
-fn print_changed(common: &CommonArgs, job: &Status, change: &str) -> ExitResult {
-    if common.json {
+fn print_changed(job: &Status, change: &str) -> ExitResult {
+    if console::is_json() {
         return console::print_json(&job.view());
     }
-    confirm_on_terminal(common, &format!("{} {change}", display_name(job)))
+    confirm_on_terminal(&format!("{} {change}", display_name(job)))
 }
 
 /// Confirms a change to a user at a terminal. Elsewhere it prints nothing, because cron would mail
 /// the line.
-fn confirm_on_terminal(common: &CommonArgs, text: &str) -> ExitResult {
-    if common.json || !stdout().is_terminal() {
+fn confirm_on_terminal(text: &str) -> ExitResult {
+    if console::is_json() || !stdout().is_terminal() {
         return Ok(0);
     }
     console::print_line(console::escape(text))

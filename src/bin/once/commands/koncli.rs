@@ -143,7 +143,7 @@ pub(crate) fn dispatch(koncli: &KoncliArgs, matches: &ArgMatches) -> ExitResult 
     match command {
         KoncliCommand::Check(args) => {
             for ForeignOption { flag, reason, .. } in given_foreign_options(matches) {
-                common.note(format!("{flag} has no effect: {reason}"));
+                console::note(format!("{flag} has no effect: {reason}"));
             }
 
             let source = matches.value_source("answer_within");
@@ -174,7 +174,7 @@ pub(crate) fn wait_after_usage_error(args: &[OsString]) {
 
     let text = "waiting instead of exiting, because a script would take that for \"not \
                 executed\": stop the script and correct its command line";
-    console::note(false, text);
+    console::note(text);
 
     // The caller exits with the usage error either way.
     let _ = block_on(async {
@@ -219,13 +219,13 @@ fn warn_if_pod_namespace_is_unused(common: &CommonArgs) {
             "using the namespace default, not this pod's namespace {namespace}: choose one with \
              -n or ONCE_NAMESPACE"
         );
-        common.note(text);
+        console::note(text);
     }
 }
 
-async fn delete(store: &TaskStore, common: &CommonArgs, args: &KoncliName) -> ExitResult {
+async fn delete(store: &TaskStore, args: &KoncliName) -> ExitResult {
     let name = task_names::resolve(store, &args.name).await?;
-    repair::delete(store, common, &name).await
+    repair::delete(store, &name).await
 }
 
 /// What `check` has found.
@@ -246,7 +246,7 @@ async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitRe
             Err(error) if may_give_up => return Err(error),
             Err(error) if reported.as_ref() == Some(&error) => {}
             Err(error) => {
-                common.note(format!("{}. Retrying until that is fixed", error.message));
+                console::note(format!("{}. Retrying until that is fixed", error.message));
                 reported = Some(error);
             }
         }
@@ -263,12 +263,12 @@ async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitRe
             "`check` records nothing, so the work repeats at every start unless it runs as \
              `{run} -- COMMAND`"
         );
-        common.note(hint);
+        console::note(hint);
         "has not been executed"
     };
 
     let value = json!({ "name": name, "executed": answer.is_executed });
-    common.print_result(&value, format!("once {name} {label}\n"))
+    console::print_result(&value, format!("once {name} {label}\n"))
 }
 
 /// Looks for an execution of the task. `ticket` is the last one that could be read: its file may be

@@ -8,7 +8,6 @@ use raft_once::task::{State, Status, TaskChange, TaskError};
 use serde_json::json;
 
 use super::{task_names, task_output};
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, NAME_HINT, describe_outcome};
 use crate::output::console;
 use crate::output::format::OutputFormat;
@@ -45,12 +44,12 @@ pub(super) struct OutputArgs {
     pub(super) watch: bool,
 }
 
-pub(super) async fn list(store: &TaskStore, common: &CommonArgs, args: &ListArgs) -> ExitResult {
+pub(super) async fn list(store: &TaskStore, args: &ListArgs) -> ExitResult {
     if args.abandoned {
         let tasks = list_abandoned(store).await?;
-        return task_output::print(common, &tasks, &args.output.output, true);
+        return task_output::print(store.namespace(), &tasks, &args.output.output, true);
     }
-    print_all(store, common, &args.output).await
+    print_all(store, &args.output).await
 }
 
 pub(super) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, CliError> {
@@ -59,17 +58,17 @@ pub(super) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, Cli
     Ok(tasks)
 }
 
-async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
+async fn print_all(store: &TaskStore, output_args: &OutputArgs) -> ExitResult {
     let tasks = store.list().await?;
     if !store.is_cluster() && tasks.is_empty() && io::stderr().is_terminal() {
         let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
-        common.note(text);
+        console::note(text);
     }
 
-    task_output::print(common, &tasks, &output_args.output, true)?;
+    task_output::print(store.namespace(), &tasks, &output_args.output, true)?;
 
     if output_args.watch {
-        watch_names(store, common, &[]).await
+        watch_names(store, &[]).await
     } else {
         Ok(0)
     }
@@ -90,9 +89,9 @@ pub(super) struct GetArgs {
 }
 
 /// Prints the named tasks. If some are missing, it prints the others and then fails.
-pub(super) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) -> ExitResult {
+pub(super) async fn get(store: &TaskStore, args: &GetArgs) -> ExitResult {
     if args.names.is_empty() {
-        return print_all(store, common, &args.output).await;
+        return print_all(store, &args.output).await;
     }
 
     let names = task_names::resolve_all(store, &args.names).await?;
@@ -107,14 +106,14 @@ pub(super) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) 
 
     if !tasks.is_empty() {
         let is_list = args.names.len() > 1;
-        task_output::print(common, &tasks, &args.output.output, is_list)?;
+        task_output::print(store.namespace(), &tasks, &args.output.output, is_list)?;
     }
     match missing.first() {
         Some(name) => Err(CliError::failed(format!(
             "task {name} not found: it was never created, was deleted, or has expired. Or \
              {NAME_HINT}"
         ))),
-        None if args.output.watch => watch_names(store, common, &names).await,
+        None if args.output.watch => watch_names(store, &names).await,
         None => Ok(0),
     }
 }
@@ -127,16 +126,16 @@ pub(super) struct WatchArgs {
     name: Option<String>,
 }
 
-pub(super) async fn watch(store: &TaskStore, common: &CommonArgs, args: &WatchArgs) -> ExitResult {
+pub(super) async fn watch(store: &TaskStore, args: &WatchArgs) -> ExitResult {
     let name = match &args.name {
         Some(argument) => Some(task_names::resolve_through_outage(store, argument).await?),
         None => None,
     };
-    watch_names(store, common, name.as_slice()).await
+    watch_names(store, name.as_slice()).await
 }
 
 /// Prints changes to the named tasks, or to all tasks if `names` is empty.
-async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
+async fn watch_names(store: &TaskStore, names: &[String]) -> ExitResult {
     let outages = async {
         match store {
             TaskStore::Cluster(cluster) => cluster.report_outages().await,
@@ -144,13 +143,13 @@ async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -
         }
     };
     tokio::select! {
-        result = print_changes(store, common, names) => result,
+        result = print_changes(store, names) => result,
         () = console::wait_for_stdout_close() => Ok(0),
         error = outages => Err(error),
     }
 }
 
-async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
+async fn print_changes(store: &TaskStore, names: &[String]) -> ExitResult {
     let is_selected = |name: &String| names.is_empty() || names.contains(name);
 
     match store {
@@ -159,10 +158,10 @@ async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String])
             while let Some(change) = changes.next().await {
                 match change? {
                     TaskChange::Changed(status) if is_selected(&status.name) => {
-                        print_change(common, &status)?;
+                        print_change(store.namespace(), &status)?;
                     }
                     TaskChange::Removed(name) if is_selected(&name) => {
-                        print_removal(common, &name)?;
+                        print_removal(&name)?;
                     }
                     _ => {}
                 }
@@ -181,11 +180,11 @@ async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String])
                     .collect();
 
                 for name in previous.keys().filter(|name| !current.contains_key(*name)) {
-                    print_removal(common, name)?;
+                    print_removal(name)?;
                 }
                 for status in &tasks {
                     if previous.get(&status.name) != current.get(&status.name) {
-                        print_change(common, status)?;
+                        print_change(store.namespace(), status)?;
                     }
                 }
 
@@ -196,9 +195,9 @@ async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String])
     }
 }
 
-fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
-    if common.json {
-        return console::print_json(&Resource::of(common.namespace(), status));
+fn print_change(namespace: &str, status: &Status) -> ExitResult {
+    if console::is_json() {
+        return console::print_json(&Resource::of(namespace, status));
     }
 
     let name = console::escape(&status.name);
@@ -209,7 +208,7 @@ fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
     console::print_line(line.trim_end())
 }
 
-fn print_removal(common: &CommonArgs, name: &str) -> ExitResult {
+fn print_removal(name: &str) -> ExitResult {
     let removal = json!({ "name": name, "removed": true });
-    common.print_result(&removal, format!("{} removed\n", console::escape(name)))
+    console::print_result(&removal, format!("{} removed\n", console::escape(name)))
 }

@@ -101,7 +101,7 @@ enum HeldLock<'a> {
 /// Runs `once lock`. If a termination signal has ended the command or the wait for the lock, this
 /// process ends by the same signal.
 pub(super) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
-    conclude(open_and_run(args, common).await, common)
+    conclude(open_and_run(args, common).await)
 }
 
 async fn open_and_run(args: &LockArgs, common: &CommonArgs) -> Result<CommandExit, CliError> {
@@ -112,7 +112,7 @@ async fn open_and_run(args: &LockArgs, common: &CommonArgs) -> Result<CommandExi
     // A lock need not outlive its container, and a user who names the directory has chosen who
     // shares it.
     if !is_state_dir_named() {
-        store.warn_if_ephemeral(common.json);
+        store.warn_if_ephemeral();
     }
 
     let exit = run_locked(args, common, &store, &program, &mut signals).await;
@@ -159,7 +159,7 @@ async fn run_locked(
             if let Err(error) = lease.release().await {
                 let name = &args.name;
                 let text = format!("{name} stays locked until its TTL expires: {error}");
-                common.note(text);
+                console::note(text);
             }
         }
         HeldLock::Cluster(..) => {}
@@ -211,7 +211,6 @@ async fn run_command(
         CliError::new(NOT_EXECUTABLE, message)
     })?;
 
-    let json = common.json;
     let stop = child.stopper();
     let lost = async {
         let HeldLock::Cluster(cluster, lease) = held else {
@@ -223,7 +222,7 @@ async fn run_command(
         let text = format!("{name}: the lock is lost, because {cause}; stopping the command");
         // Print from another thread, so that a suspended terminal cannot block this task from
         // seeing the command exit.
-        let _ = std::thread::Builder::new().spawn(move || console::note(json, &text));
+        let _ = std::thread::Builder::new().spawn(move || console::note(text));
         std::future::pending::<!>().await
     };
 
@@ -238,7 +237,7 @@ async fn run_command(
         is_retried: false,
         is_guarded: &is_guarded,
         on_termination: &on_termination,
-        note: &|text| common.note(format!("{name}: {text}")),
+        note: &|text| console::note(format!("{name}: {text}")),
     };
     let running = async {
         let exit = child.wait(signals, rules).await;
@@ -316,7 +315,6 @@ async fn wait_for_loss(cluster: &Cluster, lease: &Lease, ttl: Duration) -> Strin
 /// A wait for a contended lock: its current holder and the deadline.
 struct LockWait<'a> {
     args: &'a LockArgs,
-    common: &'a CommonArgs,
     holder: String,
     deadline: Option<Instant>,
 }
@@ -326,14 +324,12 @@ impl<'a> LockWait<'a> {
     /// lock.
     fn begin(
         args: &'a LockArgs,
-        common: &'a CommonArgs,
         holder: Option<String>,
         id: Option<String>,
     ) -> Result<Self, CliError> {
         let name = &args.name;
         let wait = Self {
             args,
-            common,
             holder: holder.unwrap_or("another command".into()),
             deadline: args.wait.map(|wait| Instant::now() + wait),
         };
@@ -358,7 +354,7 @@ impl<'a> LockWait<'a> {
             let name = &self.args.name;
             let holder = &self.holder;
             let text = format!("{name}: locked by {holder}; waiting until it is free");
-            self.common.note(text);
+            console::note(text);
         }
     }
 
@@ -415,7 +411,7 @@ async fn acquire(
     let id = holder
         .as_ref()
         .map(|held| nesting_id(cluster, &args.name, held.token));
-    let wait = LockWait::begin(args, common, holder.map(|held| held.who), id)?;
+    let wait = LockWait::begin(args, holder.map(|held| held.who), id)?;
 
     let locked = async {
         let entry = cluster.with_slow_notice(queue.enqueue()).await?;
@@ -446,7 +442,7 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
     }
 
     let id = files.holder().as_ref().map(LockUser::id);
-    let mut wait = LockWait::begin(args, common, files.describe_holder(), id)?;
+    let mut wait = LockWait::begin(args, files.describe_holder(), id)?;
 
     let waiting = files.clone();
     let (queued_tx, queued_rx) = oneshot::channel();
@@ -480,8 +476,8 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
 pub(super) struct LocksArgs;
 
 /// Lists the holders and waiters of the namespace's locks.
-pub(super) async fn locks(store: &TaskStore, common: &CommonArgs, _: &LocksArgs) -> ExitResult {
-    let namespace = common.namespace();
+pub(super) async fn locks(store: &TaskStore, _: &LocksArgs) -> ExitResult {
+    let namespace = store.namespace();
     let users: Vec<(Option<String>, IsWaiting, String, Option<Heirs>)> = match store {
         TaskStore::Local(_) => {
             let users = lock_users(&state_dir()?, namespace)?.into_iter();
@@ -511,7 +507,7 @@ pub(super) async fn locks(store: &TaskStore, common: &CommonArgs, _: &LocksArgs)
     };
 
     let state_label = |is_waiting| if is_waiting { "waiting" } else { "held" };
-    if common.json {
+    if console::is_json() {
         let entries = users.iter().map(|(name, is_waiting, who, heirs)| {
             let mut user = json!({ "name": name, "state": state_label(*is_waiting), "who": who });
             if let Some((host, pid, since)) = console::parse_process_label(who) {

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use super::credentials::parse_voter;
 use super::outdated_ticket;
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
+use crate::output::console;
 use crate::output::progress::Progress;
 use crate::output::{confirm, table};
 use crate::store::TaskStore;
@@ -73,25 +73,21 @@ struct SetVotersArgs {
     yes: bool,
 }
 
-pub(super) async fn members(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &MembersArgs,
-) -> ExitResult {
+pub(super) async fn members(store: &TaskStore, args: &MembersArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
 
     let members = match &args.command {
         None => list(cluster).await?,
-        Some(MembersCommand::Set(args)) => set_voters(cluster, common, args).await?,
-        Some(MembersCommand::Replace { name }) => replace_voter(cluster, common, name).await?,
+        Some(MembersCommand::Set(args)) => set_voters(cluster, args).await?,
+        Some(MembersCommand::Replace { name }) => replace_voter(cluster, name).await?,
     };
 
     if args.command.is_some()
         && let Some(text) = outdated_ticket::warning(&cluster.ticket_voters, &members)
     {
-        common.note(text);
+        console::note(text);
     }
-    common.print_result(&members_json(&members), members_table(&members))
+    console::print_result(&members_json(&members), members_table(&members))
 }
 
 pub(super) async fn list(cluster: &Cluster) -> Result<Vec<MemberStatus>, AdminError> {
@@ -100,7 +96,7 @@ pub(super) async fn list(cluster: &Cluster) -> Result<Vec<MemberStatus>, AdminEr
 
 async fn set_voters(
     cluster: &Cluster,
-    common: &CommonArgs,
+
     args: &SetVotersArgs,
 ) -> Result<Vec<MemberStatus>, CliError> {
     if !args.yes && confirm::is_interactive() {
@@ -110,24 +106,20 @@ async fn set_voters(
     let request = || cluster.network.set_voters(args.voters.clone());
     let members = tokio::select! {
         members = retry_while_offline(cluster.retry_timeout, request) => members?,
-        never = explain_delay(common) => never,
+        never = explain_delay() => never,
     };
 
     if let Some(text) = address_mismatch_warning(&members, args) {
-        common.note(text);
+        console::note(text);
     }
     Ok(members)
 }
 
-async fn replace_voter(
-    cluster: &Cluster,
-    common: &CommonArgs,
-    name: &str,
-) -> Result<Vec<MemberStatus>, CliError> {
+async fn replace_voter(cluster: &Cluster, name: &str) -> Result<Vec<MemberStatus>, CliError> {
     let request = || cluster.network.replace_voter(name);
     let members = tokio::select! {
         members = retry_while_offline(cluster.retry_timeout, request) => members?,
-        never = explain_delay(common) => never,
+        never = explain_delay() => never,
         never = print_progress(cluster, name) => never,
     };
 
@@ -136,9 +128,9 @@ async fn replace_voter(
 }
 
 /// Explains why a change is slow, unless the caller drops this future first.
-async fn explain_delay(common: &CommonArgs) -> ! {
+async fn explain_delay() -> ! {
     sleep(SLOW_NOTICE_DELAY).await;
-    common.note(
+    console::note(
         "new voters must be reachable and receive a copy of all data first; this can take a while",
     );
     std::future::pending().await
@@ -146,7 +138,7 @@ async fn explain_delay(common: &CommonArgs) -> ! {
 
 /// Shows what a replacement waits for: beside a spinner, or else in a note whenever that changes.
 async fn print_progress(cluster: &Cluster, name: &str) -> ! {
-    let spinner = Progress::new(cluster.json);
+    let spinner = Progress::new();
     spinner.spin(format_args!("replacing {name}"));
 
     let mut printed = None;

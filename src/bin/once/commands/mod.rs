@@ -175,14 +175,14 @@ pub(crate) fn dispatch(once: &OnceArgs) -> ExitResult {
         OnceCommand::ApiService(args) => api_service::api_service(args, common),
         OnceCommand::Ticket(args) => tickets::ticket(args, common),
         OnceCommand::Tickets(args) => with_store(tickets::tickets, args, common),
-        OnceCommand::Secret(args) => credentials::new_secret(args, common),
+        OnceCommand::Secret(args) => credentials::new_secret(args),
         OnceCommand::Status(args) => with_store(status::status, args, common),
         OnceCommand::Members(args) => with_store(members::members, args, common),
         OnceCommand::Upgrade(args) => with_store(upgrade::upgrade, args, common),
         OnceCommand::Cells(args) => with_store(cells::cells, args, common),
         OnceCommand::Backup(args) => block_on(backup::backup(args, common)),
-        OnceCommand::Restore(args) => block_on(backup::restore(args, common)),
-        OnceCommand::Inspect(args) => inspect::inspect(args, common),
+        OnceCommand::Restore(args) => block_on(backup::restore(args)),
+        OnceCommand::Inspect(args) => inspect::inspect(args),
         OnceCommand::Completions { shell } => {
             let mut bytes = Vec::new();
             clap_complete::generate(*shell, &mut OnceArgs::command(), "once", &mut bytes);

@@ -9,13 +9,13 @@ use super::list::list_abandoned;
 use super::tasks::print_action;
 use super::tick::PeriodArgs;
 use super::{run, task_names};
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
 use crate::output::confirm;
+use crate::output::console;
 use crate::store::TaskStore;
 
 /// Warns that changing a task does not stop its command. `status` is the state before the change.
-fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
+fn warn_if_still_running(status: Option<&Status>) {
     let Some(status) = status else { return };
 
     let name = &status.name;
@@ -33,16 +33,12 @@ fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
         "{name} {description}. This does not stop it: stop it there, or two commands may run \
          concurrently"
     );
-    common.note(text);
+    console::note(text);
 }
 
 /// Runs `action` for each name, continuing after errors. Returns the last error and prints the
 /// earlier ones.
-async fn for_each(
-    common: &CommonArgs,
-    names: &[String],
-    mut action: impl AsyncFnMut(&str) -> ExitResult,
-) -> ExitResult {
+async fn for_each(names: &[String], mut action: impl AsyncFnMut(&str) -> ExitResult) -> ExitResult {
     let mut result: ExitResult = Ok(0);
     for name in names {
         let Err(mut error) = action(name).await else {
@@ -53,7 +49,7 @@ async fn for_each(
         }
 
         if let Err(earlier) = &result {
-            common.print_error(earlier);
+            console::error(earlier);
         }
         result = Err(error);
     }
@@ -81,29 +77,22 @@ pub(super) struct DeleteArgs {
     period: PeriodArgs,
 }
 
-pub(super) async fn delete_all(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &DeleteArgs,
-) -> ExitResult {
+pub(super) async fn delete_all(store: &TaskStore, args: &DeleteArgs) -> ExitResult {
     let names = resolve_names(store, &args.period, &args.names).await?;
-    for_each(common, &names, async |name| {
-        delete(store, common, name).await
-    })
-    .await
+    for_each(&names, async |name| delete(store, name).await).await
 }
 
-pub(super) async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
+pub(super) async fn delete(store: &TaskStore, name: &str) -> ExitResult {
     let before = store.status(name).await?;
     let existed = store.change(name, store.task(name).delete()).await?;
-    warn_if_still_running(common, before.as_ref());
+    warn_if_still_running(before.as_ref());
 
     let text = if existed {
         format!("once {name} deleted\n")
     } else {
         format!("task {name:?} not found\n")
     };
-    common.print_result(&json!({ "name": name, "deleted": existed }), text)
+    console::print_result(&json!({ "name": name, "deleted": existed }), text)
 }
 
 /// Reset tasks so that they can run again.
@@ -127,23 +116,23 @@ pub(super) struct ResetArgs {
     yes: bool,
 }
 
-pub(super) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetArgs) -> ExitResult {
+pub(super) async fn reset(store: &TaskStore, args: &ResetArgs) -> ExitResult {
     let reset = async |name: &str| {
         let before = store.status(name).await?;
         let status = store.change(name, store.task(name).reset()).await?;
-        warn_if_still_running(common, before.as_ref());
-        print_action(common, &status, "reset: it can run again")
+        warn_if_still_running(before.as_ref());
+        print_action(store.namespace(), &status, "reset: it can run again")
     };
 
     if !args.abandoned {
         let names = resolve_names(store, &args.period, &args.names).await?;
-        return for_each(common, &names, reset).await;
+        return for_each(&names, reset).await;
     }
 
     let tasks = list_abandoned(store).await?;
     let names: Vec<String> = tasks.into_iter().map(|status| status.name).collect();
     if names.is_empty() {
-        common.note("no task is abandoned");
+        console::note("no task is abandoned");
         return Ok(0);
     }
 
@@ -151,7 +140,7 @@ pub(super) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetAr
     if !args.yes && !confirm::prompt(&prompt)? {
         return Err(CliError::failed("nothing was reset"));
     }
-    for_each(common, &names, reset).await
+    for_each(&names, reset).await
 }
 
 /// Record the outcome of an abandoned task.
@@ -173,11 +162,7 @@ pub(super) struct ResolveArgs {
     outcome: OutcomeArgs,
 }
 
-pub(super) async fn resolve(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &ResolveArgs,
-) -> ExitResult {
+pub(super) async fn resolve(store: &TaskStore, args: &ResolveArgs) -> ExitResult {
     let outcome_args = &args.outcome;
     let has_outcome =
         args.succeeded || outcome_args.failed.is_some() || outcome_args.exit_code.is_some();
@@ -190,6 +175,6 @@ pub(super) async fn resolve(
     let name = task_names::resolve(store, &args.name).await?;
     let before = store.status(&name).await?;
     let status = store.resolve(&name, outcome_args.to_outcome()).await?;
-    warn_if_still_running(common, before.as_ref());
-    print_action(common, &status, "resolved")
+    warn_if_still_running(before.as_ref());
+    print_action(store.namespace(), &status, "resolved")
 }

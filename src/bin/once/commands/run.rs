@@ -119,7 +119,7 @@ pub(super) struct RunArgs {
 
 impl RunArgs {
     /// Returns the task's name, with the current period appended if `--every` is set.
-    fn task_name(&self, common: &CommonArgs) -> Result<String, CliError> {
+    fn task_name(&self) -> Result<String, CliError> {
         let Some(every) = self.every else {
             return Ok(self.name.clone());
         };
@@ -131,7 +131,7 @@ impl RunArgs {
         if tick::has_period(base_name) && (!self.quiet || io::stderr().is_terminal()) {
             let text =
                 format!("this creates the new task {name}. To run {base_name}, omit --every");
-            common.note(text);
+            console::note(text);
         }
         Ok(name)
     }
@@ -238,7 +238,7 @@ pub(super) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
         child.settle_before_exit().await;
     }
 
-    conclude(result.map(|result| result.exit), common)
+    conclude(result.map(|result| result.exit))
 }
 
 async fn run_task(
@@ -247,16 +247,16 @@ async fn run_task(
     last_child: &mut Option<Child>,
 ) -> Result<RunResult, CliError> {
     let program = Program::find(&args.command)?;
-    let name = args.task_name(common)?;
+    let name = args.task_name()?;
     let spec = args.spec.to_spec(args.every.map(Every::ttl))?;
 
     let (store, signals) = open_store(&name, common).await?;
     if !args.quiet {
-        store.check_durability(common.json)?;
+        store.check_durability()?;
     } else if let TaskStore::Cluster(cluster) = &store {
         cluster.suppress_slow_notice();
     }
-    warn_if_prefixed(&store, common, &name).await;
+    warn_if_prefixed(&store, &name).await;
 
     let mut runner = Runner {
         args,
@@ -331,7 +331,9 @@ impl Runner<'_> {
                             status_exit_code(&status),
                         ));
                     }
-                    State::Abandoned => return Err(abandoned_error(self.common, &status)),
+                    State::Abandoned => {
+                        return Err(abandoned_error(self.store.namespace(), &status));
+                    }
                 },
                 TaskClaim::RetryAfter(delay) => {
                     let is_past_deadline = self
@@ -515,7 +517,7 @@ impl Runner<'_> {
             self.store
                 .run_heartbeats(name, held.attempt.claim, process)
                 .await;
-            self.common.note(format!(
+            console::note(format!(
                 "{name} changed while its command was running: the task was reset, resolved or \
                  deleted, or another host has taken it over"
             ));
@@ -528,7 +530,7 @@ impl Runner<'_> {
             is_retried: matches!(self.spec.policy, Policy::AtLeastOnce { .. }),
             is_guarded: &|| true,
             on_termination,
-            note: &|text| self.common.note(format!("{name}: {text}")),
+            note: &|text| console::note(format!("{name}: {text}")),
         };
         let exit = tokio::select! {
             exit = child.wait(&mut self.signals, rules) => exit,
@@ -566,7 +568,7 @@ impl Runner<'_> {
             Ok(status) => status,
             Err(error) if error.code == FAILED => {
                 // The command ran here, whatever has happened to the task since.
-                self.common.note(format!(
+                console::note(format!(
                     "{name} {}: {}",
                     describe_outcome(&outcome),
                     error.message
@@ -600,7 +602,7 @@ impl Runner<'_> {
                 Policy::AtMostOnce => "at most once",
                 Policy::AtLeastOnce { .. } => "at least once, with its own retries",
             };
-            self.common.note(format!(
+            console::note(format!(
                 "{name} was created to run {policy}; it keeps this policy until you delete it"
             ));
         }
@@ -675,17 +677,17 @@ impl Runner<'_> {
 
     /// Returns the task's namespace and name.
     fn task_path(&self) -> (&str, &str) {
-        (self.common.namespace(), self.name)
+        (self.store.namespace(), self.name)
     }
 
     fn hint(&self, subcommand: &str) -> String {
-        console::task_hint(self.common.namespace(), subcommand, self.name)
+        console::task_hint(self.store.namespace(), subcommand, self.name)
     }
 
     /// Prints a one-line note about this task, even without a terminal, so that it appears in
     /// container logs.
     fn print_note(&self, text: impl Display) {
-        self.common.note(format!("{}: {text}", self.name));
+        console::note(format!("{}: {text}", self.name));
     }
 }
 

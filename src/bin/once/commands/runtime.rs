@@ -28,13 +28,13 @@ pub(super) fn block_on_runtime(
 
 /// Opens the cluster or the local state, runs `subcommand` against it, and closes it.
 pub(super) fn with_store<A>(
-    subcommand: impl AsyncFnOnce(&TaskStore, &CommonArgs, &A) -> ExitResult,
+    subcommand: impl AsyncFnOnce(&TaskStore, &A) -> ExitResult,
     args: &A,
     common: &CommonArgs,
 ) -> ExitResult {
     block_on(async {
         let store = TaskStore::open(common).await?;
-        let result = subcommand(&store, common, args).await;
+        let result = subcommand(&store, args).await;
 
         let result = result.map_err(|error| store.with_outage_reason(error));
         store.close().await;

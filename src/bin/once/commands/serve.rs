@@ -259,7 +259,7 @@ pub(super) async fn serve(
     reset_signal_handler(Signal::SIGCHLD);
 
     let name = local_voter_name(args)?;
-    let plain_http = PlainHttp::choose(args, common)?;
+    let plain_http = PlainHttp::choose(args)?;
     let data_dir = data_dir(&args.data_dir)?;
     trusted_dir::check(&data_dir)?;
     if args.data_dir.is_none() {
@@ -283,7 +283,7 @@ pub(super) async fn serve(
     let started = tokio::select! {
         started = builder.start() => started,
         signal = signals.next() => {
-            common.note(format!("shutting down on {signal}"));
+            console::note(format!("shutting down on {signal}"));
             return Ok(0);
         }
     };
@@ -291,7 +291,7 @@ pub(super) async fn serve(
         // Exit with 0, as when the voter was removed. Signal readiness first, because systemd
         // restarts a service that exits before it is ready.
         Err(error @ NetworkError::Removed { .. }) => {
-            common.note(error.to_string());
+            console::note(error.to_string());
             notify_systemd_ready();
             return Ok(0);
         }
@@ -314,7 +314,7 @@ pub(super) async fn serve(
     let addr = network.local_addr();
     let port_summary = ports.start(&network).await?;
     let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
-    common.note(text);
+    console::note(text);
     budget.warn_if_scarce();
 
     let identity = common.who.as_deref().unwrap_or(name);
@@ -356,7 +356,7 @@ async fn run_voter(
         worker_result = &mut worker => worker_result.map(|()| 0).map_err(CliError::from),
         () = serving => Ok(0),
         () = network.stopped() => Ok(0),
-        () = drain_on_signal(args, common, network, signals, &drain_ended) => Ok(0),
+        () = drain_on_signal(args, network, signals, &drain_ended) => Ok(0),
     };
 
     // The worker exits as soon as the voter fails, without the cause, so prefer the voter's own
@@ -364,7 +364,7 @@ async fn run_voter(
     let status = network.status();
     let result = match status.failure {
         Some(reason) if status.removed => {
-            common.note(reason);
+            console::note(reason);
             Ok(0)
         }
         Some(reason) => {
@@ -396,7 +396,7 @@ async fn run_voter(
 /// `--drain` has passed or a second signal has arrived.
 async fn drain_on_signal(
     args: &ServeArgs,
-    common: &CommonArgs,
+
     network: &Network,
     mut signals: StopSignals,
     drain_ended: &CancellationToken,
@@ -410,14 +410,14 @@ async fn drain_on_signal(
     if args.jobs.is_some() {
         text += ": starting no new jobs, and waiting for the running ones";
     }
-    common.note(text);
+    console::note(text);
 
     let hurry = CancellationToken::new();
     let watching = async {
         if timeout(args.drain, signals.next()).await.is_err() {
             drain_ended.cancel();
             if args.jobs.is_some() {
-                common.note("stopping the jobs that are still running");
+                console::note("stopping the jobs that are still running");
             }
             signals.next().await;
         }
@@ -441,7 +441,7 @@ fn voter_builder(
     budget: &FileBudget,
 ) -> Result<NetworkBuilder, CliError> {
     let mut builder = cluster_builder(&args.cluster)?.configured_by_command();
-    let mut rules = job_rules(args, common)?;
+    let mut rules = job_rules(args)?;
     rules.concurrency_max = Some(budget.executions);
     builder = builder.job_rules(rules);
     // `--drain` is the grace period after a signal. A voter that stops for another reason has none.
@@ -503,7 +503,7 @@ fn notify_systemd_ready() {
 }
 
 /// Builds the job permissions of this voter from the command line.
-fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError> {
+fn job_rules(args: &ServeArgs) -> Result<JobRules, CliError> {
     let mut rules = JobRules::new();
     match args.allow_commands.as_deref() {
         None => {}
@@ -544,7 +544,7 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
     if has_commands && rules.user.is_none() {
         let text = "jobs run commands as this user, so a command can read the cluster secret: \
             choose another user with --command-user";
-        common.note(text);
+        console::note(text);
     }
 
     #[cfg(target_os = "linux")]

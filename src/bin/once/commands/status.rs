@@ -20,7 +20,6 @@ use tokio::time::timeout;
 use self::next_step::{Cause, Condition};
 use super::members::{self, is_voter, members_json, require_cluster, role};
 use super::outdated_ticket;
-use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::node_status::{StatusView, millis};
 use crate::output::{console, table};
@@ -44,7 +43,7 @@ pub(super) struct StatusArgs;
 
 /// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
 /// tolerate another failure.
-pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArgs) -> ExitResult {
+pub(super) async fn status(store: &TaskStore, _: &StatusArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
     cluster.network.dial_all_voters();
 
@@ -75,7 +74,7 @@ pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArg
         code = code.max(FAILED);
     }
 
-    if common.json {
+    if console::is_json() {
         let mut object = json!(StatusView::of(&status));
         object["majority"] = members.is_some().into();
         object["members"] = members.map(|members| members_json(&members)).into();

@@ -11,8 +11,8 @@ use std::time::Duration;
 use raft_once::internal::check_name;
 use tokio::time::{sleep, timeout};
 
-use crate::args::CommonArgs;
 use crate::error::{CliError, UNAVAILABLE};
+use crate::output::console;
 use crate::store::TaskStore;
 use crate::store::cluster::RETRY_BACKOFF;
 
@@ -28,7 +28,7 @@ pub(super) async fn resolve(store: &TaskStore, argument: &str) -> Result<String,
 
 /// Warns if `once/NAME`, taken literally, is about to create a second task beside the existing task
 /// `NAME`.
-pub(super) async fn warn_if_prefixed(store: &TaskStore, common: &CommonArgs, argument: &str) {
+pub(super) async fn warn_if_prefixed(store: &TaskStore, argument: &str) {
     // Without a quorum, the subcommand reports the outage itself.
     if let Ok(Ok(listed)) = timeout(WARNING_TIMEOUT, resolve(store, argument)).await
         && listed != argument
@@ -37,7 +37,7 @@ pub(super) async fn warn_if_prefixed(store: &TaskStore, common: &CommonArgs, arg
             "{argument} is a new task here, not the listed task {listed}: omit {PREFIX} to use \
              that one"
         );
-        common.note(text);
+        console::note(text);
     }
 }
 

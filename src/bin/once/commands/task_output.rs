@@ -7,7 +7,6 @@ use raft_once::task::Status;
 use serde_json::json;
 
 use super::task_names::PREFIX;
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, describe_outcome};
 use crate::output::console;
 use crate::output::format::{OutputFormat, render_template};
@@ -16,13 +15,13 @@ use crate::resource::Resource;
 
 /// Prints tasks. With `is_list`, JSON output is an array even for a single task.
 pub(super) fn print(
-    common: &CommonArgs,
+    namespace: &str,
     tasks: &[Status],
     output: &OutputFormat,
     is_list: bool,
 ) -> ExitResult {
     let resource = |status: &Status| {
-        let resource = Resource::of(common.namespace(), status);
+        let resource = Resource::of(namespace, status);
         resource.with_process(status.process.clone())
     };
     let to_json = || match tasks {
@@ -31,7 +30,7 @@ pub(super) fn print(
     };
 
     match output {
-        OutputFormat::Table if !common.json => console::print(&fitted_table(tasks)),
+        OutputFormat::Table if !console::is_json() => console::print(&fitted_table(tasks)),
         OutputFormat::Table | OutputFormat::Json => console::print_json(&to_json()),
         OutputFormat::JsonPath(parts) => console::print_line(render_template(parts, &to_json())),
         OutputFormat::Wide => console::print(&wide_table(tasks)),

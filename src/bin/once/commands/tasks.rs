@@ -11,7 +11,6 @@ use tokio::time::timeout;
 use super::run::{self, SpecArgs};
 use super::task_names;
 use super::tick::PeriodArgs;
-use crate::args::CommonArgs;
 use crate::error::{
     CliError, ExitResult, FAILED, IN_DOUBT, RUNNING, TASK_FAILED, describe_outcome,
     status_exit_code,
@@ -23,9 +22,9 @@ use crate::store::TaskStore;
 use crate::task_steps::ttl_of;
 
 /// Prints what was done to a task, as text or JSON.
-pub(super) fn print_action(common: &CommonArgs, status: &Status, action: &str) -> ExitResult {
+pub(super) fn print_action(namespace: &str, status: &Status, action: &str) -> ExitResult {
     let line = console::escape(&format!("once {} {action}", status.name));
-    common.print_result(&Resource::of(common.namespace(), status), line + "\n")
+    console::print_result(&Resource::of(namespace, status), line + "\n")
 }
 
 /// Report whether a task has succeeded.
@@ -45,7 +44,7 @@ pub(super) struct CheckArgs {
 }
 
 /// Prints a task's state, and exits with 0 only if it has succeeded.
-pub(super) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckArgs) -> ExitResult {
+pub(super) async fn check(store: &TaskStore, args: &CheckArgs) -> ExitResult {
     let name = task_names::resolve(store, &args.period.task_name(&args.name)?).await?;
     let status = store.status(&name).await?;
     let state = status
@@ -60,7 +59,7 @@ pub(super) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckAr
     };
 
     let answer = json!({ "name": name, "succeeded": code == 0, "state": label });
-    common.print_result(&answer, format!("{name} {label}\n"))?;
+    console::print_result(&answer, format!("{name} {label}\n"))?;
     Ok(code)
 }
 
@@ -74,26 +73,18 @@ pub(super) struct CreateArgs {
     spec: SpecArgs,
 }
 
-pub(super) async fn create(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &CreateArgs,
-) -> ExitResult {
-    match try_create(store, common, &args.name, args.spec.to_spec(None)?).await? {
-        Creation::Created(status) => print_action(common, &status, "created"),
+pub(super) async fn create(store: &TaskStore, args: &CreateArgs) -> ExitResult {
+    match try_create(store, &args.name, args.spec.to_spec(None)?).await? {
+        Creation::Created(status) => print_action(store.namespace(), &status, "created"),
         Creation::Exists(status) => Err(TaskError::Exists(Box::new(status)).into()),
     }
 }
 
 /// Creates a task, or leaves an existing one as it is.
-pub(super) async fn create_if_missing(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &CreateArgs,
-) -> ExitResult {
+pub(super) async fn create_if_missing(store: &TaskStore, args: &CreateArgs) -> ExitResult {
     let spec = args.spec.to_spec(None)?;
-    let status = match try_create(store, common, &args.name, spec).await? {
-        Creation::Created(status) => return print_action(common, &status, "created"),
+    let status = match try_create(store, &args.name, spec).await? {
+        Creation::Created(status) => return print_action(store.namespace(), &status, "created"),
         Creation::Exists(status) => status,
     };
 
@@ -102,9 +93,9 @@ pub(super) async fn create_if_missing(
             "{} exists with another TTL or policy, and keeps it",
             status.name
         );
-        common.note(text);
+        console::note(text);
     }
-    print_action(common, &status, "unchanged")
+    print_action(store.namespace(), &status, "unchanged")
 }
 
 /// The task after an attempt to create it.
@@ -113,13 +104,8 @@ enum Creation {
     Exists(Status),
 }
 
-async fn try_create(
-    store: &TaskStore,
-    common: &CommonArgs,
-    name: &str,
-    spec: TaskSpec,
-) -> Result<Creation, CliError> {
-    task_names::warn_if_prefixed(store, common, name).await;
+async fn try_create(store: &TaskStore, name: &str, spec: TaskSpec) -> Result<Creation, CliError> {
+    task_names::warn_if_prefixed(store, name).await;
 
     let task = TaskClient::new(store, name.into(), spec);
     let creation = async {
@@ -148,10 +134,10 @@ pub(super) struct WaitArgs {
 }
 
 /// Waits until a task has ended, and exits with its code.
-pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs) -> ExitResult {
+pub(super) async fn wait(store: &TaskStore, args: &WaitArgs) -> ExitResult {
     let waiting = async {
         if args.for_creation {
-            task_names::warn_if_prefixed(store, common, &args.name).await;
+            task_names::warn_if_prefixed(store, &args.name).await;
             return store.wait(&args.name, true).await;
         }
         let name = task_names::resolve_through_outage(store, &args.name).await?;
@@ -161,7 +147,7 @@ pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
     let waited = timeout(args.timeout.unwrap_or(Duration::MAX), waiting).await;
     let status = waited.map_err(|_| {
         let name = &args.name;
-        let get = console::task_hint(common.namespace(), "get", name);
+        let get = console::task_hint(store.namespace(), "get", name);
         let message = match store {
             TaskStore::Cluster(cluster) if !cluster.network.can_write() => format!(
                 "the state of {name} is unknown: {}; run `once status`",
@@ -173,10 +159,10 @@ pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
     })??;
 
     if status.state == State::Abandoned {
-        return Err(run::abandoned_error(common, &status));
+        return Err(run::abandoned_error(store.namespace(), &status));
     }
     let description = status.outcome.as_ref().map_or_default(describe_outcome);
-    print_action(common, &status, &description)?;
+    print_action(store.namespace(), &status, &description)?;
     Ok(status_exit_code(&status))
 }
 
@@ -188,7 +174,7 @@ pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
 #[command(after_help = "Examples:\n  once history\n  once history --json")]
 pub(super) struct HistoryArgs;
 
-pub(super) async fn history(store: &TaskStore, common: &CommonArgs, _: &HistoryArgs) -> ExitResult {
+pub(super) async fn history(store: &TaskStore, _: &HistoryArgs) -> ExitResult {
     let history = store.history().await?;
     let label = |entry: &HistoryEntry, is_job| match entry.kind {
         HistoryAction::Reset => "reset",
@@ -203,7 +189,7 @@ pub(super) async fn history(store: &TaskStore, common: &CommonArgs, _: &HistoryA
         HistoryAction::Changed => "job changed",
     };
 
-    if common.json {
+    if console::is_json() {
         let entries = history.iter().map(|(entry, is_job)| {
             json!({
                 "task": entry.task,

@@ -70,14 +70,14 @@ pub(super) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
     {
         let text =
             format!("this ticket lists only one voter, at {addr}: list all of them with --voters");
-        common.note(text);
+        console::note(text);
     }
     if common.relay.is_some() {
         let text = "a ticket does not contain the relay: give its holders --relay or ONCE_RELAY";
-        common.note(text);
+        console::note(text);
     }
 
-    console::print_secret(common.json, &format!("{ticket}\n"))
+    console::print_secret(&format!("{ticket}\n"))
 }
 
 /// List the tickets that have been used, or revoke a ticket.
@@ -104,11 +104,7 @@ enum TicketsCommand {
     },
 }
 
-pub(super) async fn tickets(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &TicketsArgs,
-) -> ExitResult {
+pub(super) async fn tickets(store: &TaskStore, args: &TicketsArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
     let network = &cluster.network;
     let list = || retry_while_offline(cluster.retry_timeout, || network.tickets());
@@ -129,12 +125,12 @@ pub(super) async fn tickets(
         }
 
         let revoked = json!({ "name": name, "revoked": true });
-        return common.print_result(&revoked, format!("ticket {name} revoked\n"));
+        return console::print_result(&revoked, format!("ticket {name} revoked\n"));
     }
 
     let tickets = list().await?;
     let entries: Vec<Value> = tickets.iter().map(to_json).collect();
-    common.print_result(&entries, table(&tickets))
+    console::print_result(&entries, table(&tickets))
 }
 
 fn expiry(ticket: &TicketStatus) -> Option<SystemTime> {

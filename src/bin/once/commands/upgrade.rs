@@ -6,7 +6,6 @@ use raft_once::admin::{AdminError, UpgradeStatus};
 use serde_json::{Value, json};
 
 use super::members::require_cluster;
-use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
 use crate::output::{confirm, console, table};
 use crate::store::TaskStore;
@@ -33,11 +32,7 @@ pub(super) struct UpgradeArgs {
     yes: bool,
 }
 
-pub(super) async fn upgrade(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &UpgradeArgs,
-) -> ExitResult {
+pub(super) async fn upgrade(store: &TaskStore, args: &UpgradeArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
     if args.finalize && !args.yes && confirm::is_interactive() {
         return Err(CliError::usage(
@@ -64,7 +59,7 @@ pub(super) async fn upgrade(
             )),
             error => error.into(),
         })?;
-    common.print_result(&to_json(&status), to_text(&status))
+    console::print_result(&to_json(&status), to_text(&status))
 }
 
 fn to_text(status: &UpgradeStatus) -> String {

@@ -54,6 +54,7 @@ const NAMESPACE_BYTES_MAX: usize = 80;
 #[derive(Debug, Clone)]
 pub(super) struct LocalTasks {
     state_dir: PathBuf,
+    pub(super) namespace: String,
     group: GroupId,
     /// The name that is recorded as the executor or operator.
     identity: String,
@@ -80,6 +81,7 @@ impl LocalTasks {
 
         Ok(Self {
             state_dir: state_dir.into(),
+            namespace: namespace.into(),
             group: GroupId::of_tasks(namespace),
             identity: identity.into(),
             holder: ClaimHolder::Process,

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
@@ -20,6 +21,18 @@ use crate::shell;
 
 /// How often to check whether standard output is closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Selects the format of all results, notes and errors. The default is text.
+pub(crate) fn set_json(is_json: bool) {
+    IS_JSON.store(is_json, Ordering::Relaxed);
+}
+
+/// Returns whether `--json` was given.
+pub(crate) fn is_json() -> bool {
+    IS_JSON.load(Ordering::Relaxed)
+}
 
 /// Prints to standard output.
 ///
@@ -74,27 +87,23 @@ pub(crate) fn print_json(value: &impl Serialize) -> ExitResult {
 }
 
 /// Prints a secret. If standard output is a file, first closes it to other users, or warns.
-pub(crate) fn print_secret(json: bool, text: &str) -> ExitResult {
+pub(crate) fn print_secret(text: &str) -> ExitResult {
     let out = io::stdout().as_fd().try_clone_to_owned().map(File::from);
     let is_still_open = out.and_then(|out| secret_file::close_to_others(&out));
     if is_still_open.unwrap_or(false) {
         let warning = "the output file contains a secret and other users can read it: run `chmod \
             600` on it, unless you mean to share it";
-        note(json, warning);
+        note(warning);
     }
     print(text)
 }
 
-/// Prints a result as JSON or as text.
-pub(crate) fn print_result(
-    json: bool,
-    value: &impl Serialize,
-    render_text: impl FnOnce() -> String,
-) -> ExitResult {
-    if json {
+/// Prints `value` with `--json`, and otherwise `text`.
+pub(crate) fn print_result(value: &impl Serialize, text: String) -> ExitResult {
+    if is_json() {
         print_json(value)
     } else {
-        print(&render_text())
+        print(&text)
     }
 }
 
@@ -118,8 +127,9 @@ pub(crate) fn task_hint(namespace: &str, subcommand: &str, name: &str) -> String
 }
 
 /// Prints a note or warning to standard error.
-pub(crate) fn note(json: bool, text: &str) {
-    let text = if json {
+pub(crate) fn note(text: impl AsRef<str>) {
+    let text = text.as_ref();
+    let text = if is_json() {
         escape_json(&serde_json::json!({ "message": text }).to_string())
     } else {
         format!("once: {}", escape(text))
@@ -128,12 +138,12 @@ pub(crate) fn note(json: bool, text: &str) {
 }
 
 /// Prints an error to standard error, unless its message is empty.
-pub(crate) fn error(json: bool, error: &CliError) {
+pub(crate) fn error(error: &CliError) {
     if error.message.is_empty() {
         return;
     }
 
-    let text = if json {
+    let text = if is_json() {
         let value = serde_json::json!({ "error": error.message, "exitCode": error.code });
         escape_json(&value.to_string())
     } else {

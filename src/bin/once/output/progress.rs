@@ -16,15 +16,14 @@ const SPINNER_TEMPLATE: &str = "{spinner} {elapsed:>3} {wide_msg}";
 /// Shows the progress of one piece of work, from the first update until it is dropped.
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
-    json: bool,
 }
 
 impl Progress {
     /// Creates a progress that shows nothing with `--json`, or on a pipe or a dumb terminal.
-    pub(crate) fn new(json: bool) -> Self {
+    pub(crate) fn new() -> Self {
         let bar = ProgressBar::no_length();
-        let bar = (!json && !bar.is_hidden()).then_some(bar);
-        Self { bar, json }
+        let bar = (!console::is_json() && !bar.is_hidden()).then_some(bar);
+        Self { bar }
     }
 
     pub(crate) fn is_shown(&self) -> bool {
@@ -47,7 +46,7 @@ impl Progress {
         if self.is_shown() {
             self.spin(text);
         } else {
-            console::note(self.json, text);
+            console::note(text);
         }
     }
 

@@ -124,7 +124,6 @@ pub(crate) struct Cluster {
     pub(crate) ticket_voters: BTreeSet<(String, String)>,
     /// How long requests are retried (`--answer-within`).
     pub(crate) retry_timeout: Duration,
-    pub(crate) json: bool,
     /// Whether the notice about a slow cluster has been printed or is suppressed.
     pub(crate) has_reported_slow: AtomicBool,
 }
@@ -138,7 +137,7 @@ impl Cluster {
             let was_reported = self.has_reported_slow.swap(true, Ordering::Relaxed);
             if !was_reported {
                 let reason = self.network.diagnose().reason();
-                console::note(self.json, &format!("no answer yet, retrying: {reason}"));
+                console::note(format!("no answer yet, retrying: {reason}"));
             }
             std::future::pending().await
         };
@@ -173,10 +172,7 @@ impl Cluster {
             if failed_checks >= OUTAGE_THRESHOLD && !has_reported {
                 has_reported = true;
                 let reason = self.network.diagnose().reason();
-                console::note(
-                    self.json,
-                    &format!("no quorum responds, still waiting: {reason}"),
-                );
+                console::note(format!("no quorum responds, still waiting: {reason}"));
             }
         }
     }

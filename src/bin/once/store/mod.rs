@@ -167,14 +167,14 @@ fn variable_naming_a_cluster() -> Option<&'static str> {
 
 /// Warns if the user's own voter is running, because its tasks and cells are separate from the
 /// local state that this invocation uses.
-fn warn_if_own_voter_is_running(json: bool) {
+fn warn_if_own_voter_is_running() {
     if let Some(path) = own_voter::running_ticket_path() {
         let text = format!(
             "there is no ticket, so `once` uses local state and not your running voter: add \
              --ticket-file {} or, if this is intended, use another ONCE_STATE_DIR",
             path.display()
         );
-        console::note(json, &text);
+        console::note(text);
     }
 }
 
@@ -193,7 +193,7 @@ impl TaskStore {
         let executor = identity(common);
         let Some(ticket) = ticket else {
             refuse_if_cluster_is_meant(common)?;
-            warn_if_own_voter_is_running(common.json);
+            warn_if_own_voter_is_running();
             let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &executor)?;
             return Ok(Self::Local(tasks));
         };
@@ -212,9 +212,15 @@ impl TaskStore {
             id: cluster_id,
             ticket_voters,
             retry_timeout: common.answer_within,
-            json: common.json,
             has_reported_slow: Default::default(),
         })))
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        match self {
+            Self::Local(tasks) => &tasks.namespace,
+            Self::Cluster(cluster) => &cluster.namespace,
+        }
     }
 
     /// Selects the tasks of another namespace, without connecting again.
@@ -466,18 +472,18 @@ impl TaskStore {
 
     /// Prepares for a write: fails if it would be lost with its container, and otherwise works like
     /// [`warn_if_ephemeral`](Self::warn_if_ephemeral).
-    pub(super) fn check_durability(&self, json: bool) -> Result<(), CliError> {
+    pub(super) fn check_durability(&self) -> Result<(), CliError> {
         if let Self::Local(tasks) = self {
             tasks.check_may_write()?;
         }
 
-        self.warn_if_ephemeral(json);
+        self.warn_if_ephemeral();
         Ok(())
     }
 
     /// Warns if local state is private to a container, in which case each container would run every
     /// task.
-    pub(super) fn warn_if_ephemeral(&self, json: bool) {
+    pub(super) fn warn_if_ephemeral(&self) {
         let Self::Local(tasks) = self else { return };
         let reason = match tasks.ephemeral_storage() {
             Some(description) => format!("tasks, locks and cells are kept on a disk {description}"),
@@ -491,7 +497,7 @@ impl TaskStore {
             "{reason}, so other containers cannot see them: use a cluster (--ticket-file), or \
              set ONCE_STATE_DIR to a directory that they share on this machine"
         );
-        console::note(json, &text);
+        console::note(text);
     }
 
     pub(super) async fn resolve(&self, name: &str, outcome: Outcome) -> Result<Status, CliError> {

@@ -292,7 +292,7 @@ fn read_saved(path: &Path) -> Option<SavedOutcome> {
              `once resolve`. Then delete the file",
             path.display()
         );
-        console::note(false, &warning);
+        console::note(warning);
     }
 
     serde_json::from_slice(&text).ok()

@@ -16,9 +16,9 @@ pub(super) struct ProgressNotes {
 }
 
 impl ProgressNotes {
-    pub(super) fn new(json: bool) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            progress: Progress::new(json),
+            progress: Progress::new(),
             last_note_at: Instant::now(),
         }
     }

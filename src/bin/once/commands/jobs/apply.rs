@@ -57,7 +57,7 @@ where
 
 pub(super) async fn create(jobs: &Jobs, common: &CommonArgs, document: &Document) -> ExitResult {
     let documents = slice::from_ref(document);
-    let progress = Progress::new(common.json);
+    let progress = Progress::new();
     progress.spin("looking up the jobs");
     let existing = find_all(jobs, common, documents).await?;
     let others = OtherJobs::list(jobs, common, documents, &existing).await?;
@@ -79,10 +79,10 @@ pub(super) async fn create(jobs: &Jobs, common: &CommonArgs, document: &Document
 
     if !is_new {
         let text = format!("{} already exists and is unchanged", display_name(&status));
-        common.note(text);
+        console::note(text);
     }
-    print_schedule(common, &status);
-    common.print_result(&status.view(), format!("{}\n", status.id()))
+    print_schedule(&status);
+    console::print_result(&status.view(), format!("{}\n", status.id()))
 }
 
 /// Creates or updates the job of each document. A job that is rejected does not stop the others.
@@ -95,7 +95,7 @@ pub(super) async fn apply(
     documents: &[Document],
     will_prune: bool,
 ) -> ExitResult {
-    let progress = Progress::new(common.json);
+    let progress = Progress::new();
     progress.spin("looking up the jobs");
     let existing = find_all(jobs, common, documents).await?;
     let others = OtherJobs::list(jobs, common, documents, &existing).await?;
@@ -112,7 +112,7 @@ pub(super) async fn apply(
         if stored.is_none()
             && let Err(error) = others.check_new(document, will_prune && code == 0)
         {
-            common.print_error(&error);
+            console::error(&error);
             code = error.code;
             continue;
         }
@@ -136,7 +136,7 @@ pub(super) async fn apply(
                 if is_offline {
                     return Err(cli_error);
                 }
-                common.print_error(&cli_error);
+                console::error(&cli_error);
                 code = cli_error.code;
                 continue;
             }
@@ -147,22 +147,22 @@ pub(super) async fn apply(
             Applied::Changed => "changed",
             Applied::Unchanged => "unchanged",
         };
-        if !common.json {
+        if !console::is_json() {
             let line = format!("{} {label}", console::escape(&display_name(&job)));
             if let Err(write_error) = console::print_line(line) {
                 // Apply the remaining jobs even if standard output is closed.
-                common.print_error(&write_error);
+                console::error(&write_error);
                 code = code.max(write_error.code);
             }
         }
 
         if applied != Applied::Unchanged {
-            print_schedule(common, &job);
+            print_schedule(&job);
         }
         statuses.push(job);
     }
 
-    if common.json {
+    if console::is_json() {
         console::print_json(&views(&statuses))?;
     }
     Ok(code)
@@ -194,8 +194,8 @@ pub(super) async fn apply_and_prune(
     for job in obsolete {
         request(common, || jobs.delete(job.id())).await?;
         let text = format!("{} deleted", display_name(&job));
-        if common.json {
-            common.note(text);
+        if console::is_json() {
+            console::note(text);
         } else {
             // Delete the remaining jobs even if standard output is closed.
             let _ = console::print_line(text);

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use raft_once::internal::JobDocument;
 
-use crate::args::CommonArgs;
 use crate::error::CliError;
 use crate::files::text::{
     DOCUMENT_BYTES_MAX, expand_paths, is_json, is_stdin, is_yaml, read_input,
 };
 use crate::files::yaml;
+use crate::output::console;
 
 /// A valid job document. Its name comes from the document, or else from its file.
 pub(super) struct Document {
@@ -41,14 +41,11 @@ impl Document {
 
 /// Reads the valid documents. Prints an error for each invalid one, and returns the exit code for
 /// those errors.
-pub(super) fn read_all(
-    common: &CommonArgs,
-    paths: &[PathBuf],
-) -> Result<(Vec<Document>, u8), CliError> {
+pub(super) fn read_all(paths: &[PathBuf]) -> Result<(Vec<Document>, u8), CliError> {
     let mut documents = Vec::new();
     let mut code = 0;
     let mut reject = |error: CliError| {
-        common.print_error(&error);
+        console::error(&error);
         code = error.code;
     };
 

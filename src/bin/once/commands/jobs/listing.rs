@@ -4,16 +4,15 @@ use raft_once::internal::{JobView, display_name, duration, explain_waiting_run};
 use raft_once::job::{self, Execution, Status};
 use serde_json::Value;
 
-use crate::args::CommonArgs;
 use crate::error::ExitResult;
 use crate::output::console;
 use crate::output::table::{Table, age_on_terminal, time_cell};
 use crate::output::value_json::to_text;
 
 /// Prints when a job will run next, or why it will not.
-pub(super) fn print_schedule(common: &CommonArgs, job: &Status) {
+pub(super) fn print_schedule(job: &Status) {
     for text in job::explain(job) {
-        common.note(text);
+        console::note(text);
     }
 }
 
@@ -26,8 +25,8 @@ pub(super) fn views(jobs: &[Status]) -> Vec<JobView> {
     jobs.iter().map(Status::view).collect()
 }
 
-pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
-    if common.json {
+pub(super) fn print_list(mut statuses: Vec<Status>) -> ExitResult {
+    if console::is_json() {
         return console::print_json(&views(&statuses));
     }
 
@@ -80,13 +79,13 @@ pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> Exit
 
     for job in &statuses {
         for note in notes(job).chain(job.notification_error().map(String::from)) {
-            common.note(format!("{}: {note}", display_name(job)));
+            console::note(format!("{}: {note}", display_name(job)));
         }
     }
     Ok(0)
 }
 
-pub(super) fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
+pub(super) fn print_history(executions: &[Execution]) -> ExitResult {
     let views: Vec<_> = executions.iter().map(Execution::view).collect();
 
     let rows = executions.iter().map(|execution| {
@@ -106,5 +105,5 @@ pub(super) fn print_history(common: &CommonArgs, executions: &[Execution]) -> Ex
         "TICK", "STATUS", "RETRIES", "AT", "TOOK", "WORKER", "ERROR", "OUTPUT",
     ];
     let table = Table::new(&header, rows).fit(&["TICK", "RETRIES", "WORKER"]);
-    common.print_result(&views, table)
+    console::print_result(&views, table)
 }

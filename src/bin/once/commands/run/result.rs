@@ -6,7 +6,6 @@ use std::path::Path;
 use raft_once::task::{Outcome, State, Status};
 use serde_json::{Value, json};
 
-use crate::args::CommonArgs;
 use crate::commands::command_exit::CommandExit;
 use crate::error::{CliError, IN_DOUBT, describe_outcome};
 use crate::output::console;
@@ -91,10 +90,10 @@ pub(crate) fn pid_suffix(status: &Status) -> String {
 }
 
 /// Returns the error for an abandoned task, with the commands that resolve it.
-pub(crate) fn abandoned_error(common: &CommonArgs, status: &Status) -> CliError {
+pub(crate) fn abandoned_error(namespace: &str, status: &Status) -> CliError {
     let name = &status.name;
-    let resolve = console::task_hint(common.namespace(), "resolve", name);
-    let reset = console::task_hint(common.namespace(), "reset", name);
+    let resolve = console::task_hint(namespace, "resolve", name);
+    let reset = console::task_hint(namespace, "reset", name);
     let host = status.executor.as_deref().unwrap_or("its host");
     let message = format!(
         "{name}: `once` on {host} has stopped sending heartbeats, so the outcome of the command \
@@ -108,9 +107,9 @@ pub(crate) fn abandoned_error(common: &CommonArgs, status: &Status) -> CliError 
 /// Writes the `--report` file. A failure is only a warning and does not change the exit code.
 pub(super) fn write_report(path: &Path, report: &Value) {
     if let Err(error) = fs::write(path, format!("{report}\n")) {
-        console::note(
-            false,
-            &format!("cannot write the report {}: {error}", path.display()),
-        );
+        console::note(format!(
+            "cannot write the report {}: {error}",
+            path.display()
+        ));
     }
 }

@@ -7,8 +7,8 @@
 //! The setting has no flag, because the previous release must start with it after a rollback.
 
 use super::ServeArgs;
-use crate::args::CommonArgs;
 use crate::error::CliError;
+use crate::output::console;
 
 const VARIABLE: &str = "ONCE_HTTP_PLAIN";
 
@@ -20,7 +20,7 @@ pub(super) enum PlainHttp {
 }
 
 impl PlainHttp {
-    pub(super) fn choose(args: &ServeArgs, common: &CommonArgs) -> Result<Self, CliError> {
+    pub(super) fn choose(args: &ServeArgs) -> Result<Self, CliError> {
         let configured = Self::from_env()?;
 
         // An operator who provides a certificate wants credentials to be encrypted.
@@ -30,7 +30,7 @@ impl PlainHttp {
                     "{VARIABLE}=allow has no effect: with --http-cert-file, other hosts must use \
                      HTTPS"
                 );
-                common.note(text);
+                console::note(text);
             }
             return Ok(Self::Refuse);
         }
