@@ -16,7 +16,7 @@ use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
 use crate::error::{CliError, ExitResult, RUNNING};
 use crate::local::LocalCells;
 use crate::output::console;
-use crate::store::cluster::{Cluster, retry_while_offline};
+use crate::store::cluster::Cluster;
 use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
 
 /// Write a value once, or read it.
@@ -113,10 +113,9 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
     let offline = CliError::no_response(message);
 
     let propose = || async { Ok(cell.write(CellBytes(value.clone())).await?) };
-    let writing = retry_while_offline(cluster.retry_timeout, propose);
     tokio::select! {
         biased;
-        written = cluster.unless_refused(cluster.with_slow_notice(writing)) => match written? {
+        written = cluster.request(propose) => match written? {
             Ok(_) => {}
             Err(OnceError::Offline(_)) => return Err(offline),
             Err(OnceError::Encoding(error)) => return Err(CliError::usage(error.to_string())),
@@ -143,11 +142,7 @@ async fn wait_until_decided_without_quorum(cluster: &Cluster, cell: &Once<CellBy
 
 async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, CliError> {
     let cell = open_cell(cluster, name);
-    let read_value = || cell.read_linearizable();
-    let reading = retry_while_offline(cluster.retry_timeout, read_value);
-    let value = cluster
-        .unless_refused(cluster.with_slow_notice(reading))
-        .await??;
+    let value = cluster.request(|| cell.read_linearizable()).await??;
     Ok(value.map(|value| value.0))
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::members::require_cluster;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::output::console;
 use crate::store::TaskStore;
 use crate::store::cluster::{Cluster, RETRY_BACKOFF, retry_while_offline};
@@ -138,7 +138,7 @@ async fn get(cluster: &Cluster, args: &GetCellArgs) -> ExitResult {
                 "no cell {} is decided; run `once cells` to list all cells",
                 args.id
             );
-            return Err(CliError::new(FAILED, text));
+            return Err(CliError::failed(text));
         }
         [cell] => cell,
         candidates => {
@@ -157,7 +157,7 @@ async fn get(cluster: &Cluster, args: &GetCellArgs) -> ExitResult {
     if args.raw {
         let mut out = std::io::stdout().lock();
         let written = out.write_all(&value).and_then(|()| out.flush());
-        written.map_err(|error| CliError::new(FAILED, format!("cannot write: {error}")))?;
+        written.map_err(|error| CliError::failed(format!("cannot write: {error}")))?;
         return Ok(0);
     }
 

@@ -487,11 +487,7 @@ pub(super) async fn locks(store: &TaskStore, _: &LocksArgs) -> ExitResult {
         }
         TaskStore::Cluster(cluster) => {
             let leases = Leases::new(&cluster.network, namespace);
-            let request = || leases.queues();
-            let response = retry_while_offline(cluster.retry_timeout, request);
-            let queues = cluster
-                .unless_refused(cluster.with_slow_notice(response))
-                .await??;
+            let queues = cluster.request(|| leases.queues()).await??;
 
             let mut users = Vec::new();
             for queue in queues {

@@ -9,7 +9,6 @@ use super::members::require_cluster;
 use crate::error::{CliError, ExitResult};
 use crate::output::{confirm, console, table};
 use crate::store::TaskStore;
-use crate::store::cluster::retry_while_offline;
 
 /// Show the feature levels of the cluster and its voters, or finalize a rolling upgrade.
 ///
@@ -49,9 +48,8 @@ pub(super) async fn upgrade(store: &TaskStore, args: &UpgradeArgs) -> ExitResult
             network.upgrade_status().await
         }
     };
-    let response = retry_while_offline(cluster.retry_timeout, request);
     let status = cluster
-        .unless_refused(cluster.with_slow_notice(response))
+        .request(request)
         .await?
         .map_err(|error| match error {
             AdminError::Offline(cause) if args.finalize => CliError::no_response(format!(

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::claim_locks::CLAIMS_DIR;
 use super::state_dir::StateDir;
-use crate::error::{CliError, IN_DOUBT, UNAVAILABLE};
+use crate::error::{CliError, IN_DOUBT};
 
 pub(super) const DATABASE_FILE: &str = "once.db";
 
@@ -317,8 +317,7 @@ impl Database {
                 return Err(sqlite_error(&self.path, &error));
             }
             if stop.is_cancelled() {
-                return Err(CliError::new(
-                    UNAVAILABLE,
+                return Err(CliError::unavailable(
                     "interrupted by a request to stop; nothing was changed",
                 ));
             }
@@ -328,7 +327,7 @@ impl Database {
                      `fuser`, then resume or kill it",
                     self.path.display()
                 );
-                return Err(CliError::new(UNAVAILABLE, message));
+                return Err(CliError::unavailable(message));
             }
 
             std::thread::sleep(backoff.next_delay());
@@ -352,7 +351,7 @@ fn unavailable_error(path: &Path, reason: &str) -> CliError {
         "cannot use {}: {reason}; nothing was changed",
         path.display()
     );
-    CliError::new(UNAVAILABLE, message)
+    CliError::unavailable(message)
 }
 
 fn sqlite_error(path: &Path, error: &rusqlite::Error) -> CliError {

@@ -1,6 +1,6 @@
 //! The error of task operations that may run against SQLite.
 
-use raft_once::internal::TaskServiceError;
+use raft_once::internal::{MaybeOffline, TaskServiceError};
 use raft_once::task::TaskError;
 
 use crate::error::CliError;
@@ -20,6 +20,12 @@ impl TaskServiceError for TaskStoreError {
             Self::Task(error) => Some(error),
             Self::Local(_) => None,
         }
+    }
+}
+
+impl MaybeOffline for TaskStoreError {
+    fn is_offline(&self) -> bool {
+        matches!(self, Self::Task(TaskError::Offline(_)))
     }
 }
 

@@ -12,7 +12,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 use raft_once::internal::file_system;
 
-use crate::error::{CliError, UNAVAILABLE};
+use crate::error::CliError;
 use crate::files::owner::{FileOwner, OwnedDir, PrivilegeGuard, act_as};
 use crate::files::trusted_dir;
 
@@ -101,14 +101,11 @@ pub(crate) fn create_state_dir(dir: &Path) -> Result<(), CliError> {
     let name = file_system::network_type(dir)
         .map_err(|error| CliError::io("cannot inspect the file system of", dir, &error))?;
     match name {
-        Some(name) => Err(CliError::new(
-            UNAVAILABLE,
-            format!(
-                "{} is on a network file system ({name}), where locks are unreliable: set \
+        Some(name) => Err(CliError::unavailable(format!(
+            "{} is on a network file system ({name}), where locks are unreliable: set \
                  {STATE_DIR_ENV} to a directory on a local disk, or use a cluster (--ticket-file)",
-                dir.display()
-            ),
-        )),
+            dir.display()
+        ))),
         None => Ok(()),
     }
 }
@@ -165,9 +162,7 @@ impl StateDir {
     pub(super) fn create(path: &Path) -> Result<Self, CliError> {
         create_state_dir(path)?;
         let dir = Self::find(path)?;
-        dir.ok_or_else(|| {
-            CliError::new(UNAVAILABLE, format!("{} no longer exists", path.display()))
-        })
+        dir.ok_or_else(|| CliError::unavailable(format!("{} no longer exists", path.display())))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -225,7 +220,7 @@ impl StateDir {
                  from within its service",
                 self.path.display()
             );
-            return Err(CliError::new(UNAVAILABLE, message));
+            return Err(CliError::unavailable(message));
         }
 
         Ok(guard)

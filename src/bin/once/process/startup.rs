@@ -3,7 +3,7 @@
 
 use super::child::Signals;
 use crate::args::CommonArgs;
-use crate::error::{CliError, signal_exit_code};
+use crate::error::CliError;
 use crate::store::{TaskStore, load_ticket};
 
 /// Starts catching signals and opens the store. A signal that arrives meanwhile aborts the
@@ -21,8 +21,7 @@ pub(crate) async fn open_store(
         biased;
         store = TaskStore::open_with(ticket, common) => store?,
         signal = signals.next() => {
-            let message = format!("{name}: interrupted by {signal} while connecting to the cluster");
-            return Err(CliError::new(signal_exit_code(signal as i32), message));
+            return Err(CliError::interrupted(signal, name, "while connecting to the cluster"));
         }
     };
     Ok((store, signals))

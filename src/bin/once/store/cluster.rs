@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial_permit::DialPermit;
 use crate::args::CommonArgs;
-use crate::error::{CliError, UNAVAILABLE};
+use crate::error::CliError;
 use crate::output::console;
 use crate::task_steps::new_claim_id;
 
@@ -58,7 +58,7 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
     };
 
     leave(&network).await;
-    Err(CliError::new(UNAVAILABLE, reason))
+    Err(CliError::unavailable(reason))
 }
 
 /// Waits briefly until every unreachable voter has a connection error to display.
@@ -152,7 +152,7 @@ impl Cluster {
     pub(crate) async fn report_outages(&self) -> CliError {
         tokio::select! {
             never = self.run_outage_reporter() => never,
-            reason = self.wait_for_refusal() => CliError::new(UNAVAILABLE, reason),
+            reason = self.wait_for_refusal() => CliError::unavailable(reason),
         }
     }
 
@@ -177,16 +177,17 @@ impl Cluster {
         }
     }
 
-    /// Retries an idempotent task request while the cluster is unreachable. Reports a slow cluster,
-    /// and fails if the ticket is rejected.
-    pub(crate) async fn request<T, F>(&self, request: impl FnMut() -> F) -> Result<T, CliError>
+    /// Retries an idempotent request while the cluster is unreachable, and reports a slow cluster.
+    /// The outer error means that the ticket is rejected.
+    pub(crate) async fn request<T, E: MaybeOffline, F>(
+        &self,
+        request: impl FnMut() -> F,
+    ) -> Result<Result<T, E>, CliError>
     where
-        F: Future<Output = Result<T, TaskError>>,
+        F: Future<Output = Result<T, E>>,
     {
         let retrying = retry_while_offline(self.retry_timeout, request);
-        Ok(self
-            .unless_refused(self.with_slow_notice(retrying))
-            .await??)
+        self.unless_refused(self.with_slow_notice(retrying)).await
     }
 
     /// Runs `work`, but aborts if the voters reject the ticket, which can be revoked at any time.
@@ -197,7 +198,7 @@ impl Cluster {
         tokio::select! {
             biased;
             result = work => Ok(result),
-            reason = self.wait_for_refusal() => Err(CliError::new(UNAVAILABLE, reason)),
+            reason = self.wait_for_refusal() => Err(CliError::unavailable(reason)),
         }
     }
 

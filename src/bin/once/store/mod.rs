@@ -5,7 +5,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use futures::stream::iter;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use raft_once::internal::{
     AttemptRow, HEARTBEAT_INTERVAL_MS, Process, Response, TaskClaim, TaskClient, TaskCommand,
     TaskService, TaskSpec, TasksQuery, TasksResponse, history, page_at,
@@ -265,16 +265,7 @@ impl TaskStore {
     {
         match self {
             Self::Local(_) => Ok(request().await?),
-            Self::Cluster(cluster) => {
-                // The retry loop handles task errors; any other error passes through it.
-                let attempt = || {
-                    request().map(|result| match result {
-                        Err(TaskStoreError::Task(error)) => Err(error),
-                        result => Ok(result),
-                    })
-                };
-                Ok(cluster.request(attempt).await??)
-            }
+            Self::Cluster(cluster) => Ok(cluster.request(request).await??),
         }
     }
 
@@ -460,7 +451,7 @@ impl TaskStore {
             .map(Ok)
             .try_for_each_concurrent(APPLY_CONCURRENCY, async |task| {
                 let handle = tasks_for(task).task(&task.name);
-                let status = cluster.request(|| handle.status()).await?;
+                let status = cluster.request(|| handle.status()).await??;
                 task.check(status.as_ref())
             });
         validation.await?;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Cluster, RETRY_BACKOFF};
-use crate::error::{CliError, FAILED, IN_DOUBT, describe_outcome, outcome_exit_code};
+use crate::error::{CliError, IN_DOUBT, describe_outcome, outcome_exit_code};
 use crate::files::atomic;
 use crate::local::{create_private_dir, state_dir};
 use crate::output::console;
@@ -215,7 +215,7 @@ pub(super) async fn deliver_or_save(
     let cause = match &error {
         TaskError::Denied(_) => {
             let message = format!("{error}; {advice}, given a ticket that allows it");
-            return Err(CliError::new(FAILED, message));
+            return Err(CliError::failed(message));
         }
         TaskError::Offline(_) | TaskError::Refused(_) => cluster.outage_cause(),
         TaskError::NetworkDown if cluster.network.permanent_fault().is_some() => {

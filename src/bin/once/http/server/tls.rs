@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::operator_certificate::{self, OperatorCertificate, PEM_BYTES_MAX};
-use crate::error::{CliError, FAILED};
+use crate::error::CliError;
 use crate::files::secret_file;
 use crate::http::kube_auth::certificate_authority::Authority;
 use crate::http::kube_auth::client_certificate::{CertificateRefusals, ProxyVerifier};
@@ -65,7 +65,7 @@ impl Certificate {
         if !path.exists() {
             let names = SELF_SIGNED_NAMES.map(String::from);
             let generated = rcgen::generate_simple_self_signed(names).map_err(|error| {
-                CliError::new(FAILED, format!("cannot generate a certificate: {error}"))
+                CliError::failed(format!("cannot generate a certificate: {error}"))
             })?;
             let text = generated.cert.pem() + &generated.signing_key.serialize_pem();
             secret_file::write_new(path, text.trim_end())?;
