@@ -282,9 +282,10 @@ impl TaskStore {
 
         change.await.map_err(|error| match error {
             TaskStoreError::Task(TaskError::Offline(_) | TaskError::Refused(_)) => {
+                let get = console::task_hint(self.namespace(), "get", name);
                 let message = format!(
                     "no quorum confirmed the change in time, but it may still \
-                     commit: check with `once get {name}` before you repeat it"
+                     commit: check with `{get}` before you repeat it"
                 );
                 CliError::no_response(message)
             }

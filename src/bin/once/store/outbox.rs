@@ -203,13 +203,7 @@ pub(super) async fn deliver_or_save(
             "the outcome is saved in {}, and the next `once` here records it",
             path.display()
         ),
-        Err(save_error) => format!(
-            "the outcome could not be saved here either ({}): record it with `{} finish \
-             {name} --claim {claim} --exit-code {}`",
-            save_error.message,
-            console::hint_command(&cluster.namespace),
-            outcome_exit_code(&outcome)
-        ),
+        Err(save_error) => unsaved_advice(&record, &outcome, &save_error),
     };
 
     let cause = match &error {
@@ -228,6 +222,18 @@ pub(super) async fn deliver_or_save(
         describe_outcome(&outcome)
     );
     Err(CliError::new(IN_DOUBT, message))
+}
+
+/// Explains how to record an outcome that could be neither delivered nor saved.
+fn unsaved_advice(record: &SavedOutcome, outcome: &Outcome, error: &CliError) -> String {
+    format!(
+        "the outcome could not be saved here either ({}): record it with `{} --claim {} \
+         --exit-code {}`",
+        error.message,
+        console::task_hint(&record.namespace, "finish", &record.task),
+        record.claim,
+        outcome_exit_code(outcome)
+    )
 }
 
 enum Delivery<T> {
@@ -301,6 +307,21 @@ fn read_saved(path: &Path) -> Option<SavedOutcome> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_for_an_unsaved_outcome_quotes_the_task() {
+        let record = SavedOutcome {
+            cluster: "cluster".into(),
+            network: None,
+            namespace: "shop".into(),
+            task: "a b".into(),
+            claim: "7".into(),
+            outcome: SavedExit::ExitCode(0),
+        };
+        let advice = unsaved_advice(&record, &Outcome::SUCCESS, &CliError::failed("full"));
+        let hint = "`once -n shop finish 'a b' --claim 7 --exit-code 0`";
+        assert!(advice.contains(hint), "{advice}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn saved_outcome_is_left_unless_it_is_delivered_or_permanently_refused() {
