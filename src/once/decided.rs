@@ -86,7 +86,7 @@ impl DecidedCells {
             let may_resume = next.as_ref().err().is_none_or(OnceError::is_retryable);
             Some((next, may_resume.then_some(pages)))
         });
-        Self(cells.boxed())
+        Self(cells.fuse().boxed())
     }
 }
 

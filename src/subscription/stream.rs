@@ -12,8 +12,7 @@ pub(crate) fn poll_cooperatively<S: Stream + ?Sized>(
     stream: Pin<&mut S>,
     cx: &mut Context<'_>,
 ) -> Poll<Option<S::Item>> {
-    // Yield before polling, because not every stream may be polled again after its end. Dropping
-    // the guard refunds this check.
+    // Yield before polling if the budget is spent. Dropping the guard refunds this check.
     drop(ready!(poll_proceed(cx)));
 
     let item = ready!(stream.poll_next(cx));
@@ -26,6 +25,9 @@ pub(crate) fn poll_cooperatively<S: Stream + ?Sized>(
 }
 
 /// Implements `Stream`, `Debug` and an inherent `next` for a newtype around a boxed stream.
+///
+/// The boxed stream must keep returning `None` after its end. `try_unfold` does, but `unfold`
+/// panics unless it is fused.
 macro_rules! impl_stream {
     ($name:ident $(<$($type:ident),+>)?: $item:ty) => {
         impl$(<$($type),+>)? futures::Stream for $name$(<$($type),+>)? {

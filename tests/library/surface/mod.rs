@@ -5,6 +5,7 @@ mod builders;
 mod claims;
 mod edited_types;
 mod encoding;
+mod ended_streams;
 mod error_causes;
 mod executors;
 mod future_sizes;
