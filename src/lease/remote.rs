@@ -115,7 +115,7 @@ impl RemoteHolder {
     /// with a ticket.
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, OnceError> {
         self.check_arguments(name)?;
-        let deadline = Instant::now() + self.leases.network().write_timeout();
+        let deadline = self.leases.network().deadline();
 
         // Start with a cheap stale read. Trust it only to find a free lease or this client's own,
         // because the leader checks both the acquisition and the renewal.

@@ -650,7 +650,7 @@ impl Network {
     #[cfg(feature = "jobs")]
     #[doc(hidden)]
     pub fn network_id(&self) -> Option<NetworkId> {
-        self.node.links.local.identity().borrow().network
+        self.node.links.local.network()
     }
 
     #[doc(hidden)]

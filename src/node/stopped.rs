@@ -53,7 +53,7 @@ impl StoppedVoter {
             .store
             .state
             .read_stored()
-            .and_then(|reader| BackupPages::new(reader, &self.identity, created_at_ms));
+            .map(|reader| BackupPages::new(reader, &self.identity, created_at_ms));
         backup.map_err(|error| NetworkError::invalid_data(&self.dir, &error))
     }
 

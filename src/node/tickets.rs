@@ -4,8 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tokio::time::Instant;
-
 use super::{AdminError, Network};
 use crate::engine::client::{CommitResponse, SlotsResponse};
 use crate::engine::peer::{Links, Refusal, Ticket, TicketScope, check_presented_ticket};
@@ -109,7 +107,7 @@ pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), AdminErr
         name: None,
     };
 
-    let deadline = Instant::now() + network.write_timeout();
+    let deadline = network.deadline();
     let request = network.client().propose(tickets::group(), op, deadline);
     let CommitResponse { .. } = network.unless_shutdown(request).await?;
     Ok(())

@@ -161,7 +161,7 @@ impl Subscription {
 
     /// Returns when the write timeout of a call that starts now ends.
     pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + self.network.write_timeout()
+        self.network.deadline()
     }
 
     /// Runs `request` unless the node shuts down. It is borrowed because an `async fn` stores a

@@ -66,9 +66,9 @@ impl BackupPages {
         reader: StateReader,
         identity: &Identity,
         created_at_ms: u64,
-    ) -> Result<Option<Self>, StorageError> {
-        let at = reader.applied().at;
-        Ok(at.map(|at| Self {
+    ) -> Option<Self> {
+        let at = reader.applied().at?;
+        Some(Self {
             reader,
             head: Some(BackupHead {
                 network_name: identity.network_name.clone(),
@@ -78,7 +78,7 @@ impl BackupPages {
             }),
             page_request: Some(PageRequest::default()),
             pages: 0,
-        }))
+        })
     }
 
     /// Returns the next piece, or `None` after `End`.
@@ -121,7 +121,7 @@ pub(crate) async fn start_backup(server: &Server) -> Option<Result<BackupPages, 
 
     let reader = server.raft()?.read_stored().await?;
     let identity = server.links.local.identity().borrow().clone();
-    BackupPages::new(reader, &identity, server.clock.now_ms()).transpose()
+    BackupPages::new(reader, &identity, server.clock.now_ms()).map(Ok)
 }
 
 /// Sends all pieces of a backup, or as many as can be read and then the reason for the failure.

@@ -257,7 +257,7 @@ impl Server {
         let Some(raft) = self.raft() else {
             return Vec::new();
         };
-        let members = raft.status().borrow().members.clone();
+        let members = raft.members();
         members.target_voters().cloned().collect()
     }
 

@@ -125,7 +125,7 @@ pub(super) async fn run_room_monitor(server: Weak<Server>) {
             rooms.insert(server.local_id, own);
 
             let bytes = rooms.iter().map(|(id, room)| (*id, room.bytes())).collect();
-            of_quorum = room_of_quorum(&raft.status().borrow().members, &bytes);
+            of_quorum = room_of_quorum(&raft.members(), &bytes);
         }
 
         let is_full = of_quorum == Some(0);
@@ -164,7 +164,7 @@ async fn collect_rooms(
     raft: &Raft,
     earlier: &BTreeMap<NodeId, Room>,
 ) -> BTreeMap<NodeId, Room> {
-    let members = raft.status().borrow().members.clone();
+    let members = raft.members();
     let voters = members.nodes.keys().filter(|id| members.is_voter(**id));
     let peers = voters.filter_map(|id| server.links.peer(*id));
 

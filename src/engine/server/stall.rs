@@ -216,7 +216,7 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
 ///
 /// A voter that this one cannot reach counts toward that quorum, because the fault may be here.
 async fn are_others_healthy(server: &Server, raft: &Raft, backlog: Backlog) -> bool {
-    let members = raft.status().borrow().members.clone();
+    let members = raft.members();
     let others = members.nodes.keys().copied();
     let (linked, mut candidates): (BTreeSet<_>, BTreeSet<_>) = others
         .filter(|id| *id != server.local_id && members.is_voter(*id))

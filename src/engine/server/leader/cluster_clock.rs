@@ -239,7 +239,7 @@ fn log_skew(ahead_ms: i64) {
 /// responds.
 async fn sync_clock(server: &Server) -> Option<i64> {
     let voter = server.voter.get()?;
-    let members = voter.raft.status().borrow().members.clone();
+    let members = voter.raft.members();
     let voters: Vec<NodeId> = members.target_voters().map(|member| member.id).collect();
     let others = voters.iter().filter(|id| **id != server.local_id);
     let cluster_clock = &voter.leader.clock;

@@ -67,7 +67,7 @@ pub(crate) async fn handle_request(
 /// Returns the feature levels of the cluster and its members, as of a linearizable read.
 async fn levels(leader: &Leader) -> Result<Levels, LeaderError> {
     leader.confirm_leadership().await?;
-    let members = leader.raft.status().borrow().members.clone();
+    let members = leader.raft.members();
     let members = members.nodes.values().map(|member| {
         let level = if member.id == leader.local_id {
             Some(leader.links.config.level)
@@ -113,7 +113,7 @@ pub(crate) async fn run_raise_to_floor(server: Arc<Server>) {
 /// Returns the members that are connected but do not respond to a ping. A killed process stays
 /// connected for a while.
 async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
-    let members = leader.raft.status().borrow().members.clone();
+    let members = leader.raft.members();
     let linked = members.nodes.keys().copied();
     let linked = linked.filter(|id| leader.links.is_linked(*id));
 

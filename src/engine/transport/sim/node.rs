@@ -1,5 +1,6 @@
 //! The simulated implementations of `Transport` and `Connection`.
 
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -210,12 +211,16 @@ impl SimConnection {
             wire.send(&mut state, *link, side.other(), message);
             (stream, reply_rx)
         };
-        let mut cancel_guard = CancelOnDrop {
-            handle: &self.handle,
-            stream: Some(stream),
-        };
+        // Cancel the request if this future is dropped before the reply arrives.
+        let pending = DropGuard::new((), |()| {
+            let mut state = wire.lock();
+            if let Some(link) = state.links.get_mut(link) {
+                link.end_mut(*side).pending.remove(&stream);
+            }
+            wire.send(&mut state, *link, side.other(), Message::Abandon { stream });
+        });
         let reply = reply_rx.await.unwrap_or(Err(TransportError::Reset));
-        cancel_guard.stream = None;
+        DropGuard::dismiss(pending);
         let reply = reply?;
         if reply.len() > reply_bytes_max {
             return Err(TransportError::FrameTooLarge {
@@ -302,24 +307,4 @@ fn stream_halves(
 ) -> (SimSender, SimReceiver) {
     let sender = SimSender::new(Arc::clone(handle), stream);
     (sender, SimReceiver::new(Arc::clone(handle), stream, pieces))
-}
-
-/// Cancels a request if it is dropped before the reply arrives.
-struct CancelOnDrop<'a> {
-    handle: &'a Handle,
-    stream: Option<u64>,
-}
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        let Some(stream) = self.stream.take() else {
-            return;
-        };
-        let Handle { wire, link, side } = self.handle;
-        let mut state = wire.lock();
-        if let Some(link) = state.links.get_mut(link) {
-            link.end_mut(*side).pending.remove(&stream);
-        }
-        wire.send(&mut state, *link, side.other(), Message::Abandon { stream });
-    }
 }
