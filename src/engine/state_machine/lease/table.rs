@@ -13,8 +13,8 @@ use crate::id::{GroupId, Version};
 /// The most lease rows in a namespace. At this limit the tombstones are purged.
 pub(super) const NAMES_MAX: u64 = 2 * HELD_MAX;
 
-/// With this few held leases, a release saves less by a second scan than that costs.
-const FEW_HELD_MAX: u64 = 64;
+/// How many of the following names a release examines for another lease of its session.
+const NEARBY_NAMES: u64 = 16;
 
 #[derive(Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct LeaseTotals {
@@ -273,36 +273,35 @@ pub(super) fn free<R: RowsMut>(
     put_totals(rows, group, &totals);
     rows.delete(session_lease_key(group, held.session, name));
 
-    // A scan passes the rows that were deleted lately, and many leases are usually released in the
-    // order of their names. Beginning at the first name would then take quadratic time.
-    let from = if totals.held > FEW_HELD_MAX { name } else { "" };
-    if !holds_any(rows, group, held.session, from)? {
+    // A scan of the session's leases passes all rows that were deleted lately. That alone would
+    // take quadratic time for many leases that are released in the order of their names.
+    if totals.held > NEARBY_NAMES && holds_nearby(rows, group, held.session, name)? {
+        return Ok(());
+    }
+
+    if !holds_more_than(rows, group, held.session, 0)? {
         rows.delete(session_key(group, held.session));
     }
     Ok(())
 }
 
-/// Returns whether the session has a lease, and looks at the names from `from` on first.
-fn holds_any<R: Rows>(
+/// Returns whether the session holds one of the first names from `from` on.
+fn holds_nearby<R: Rows>(
     rows: &R,
     group: GroupId,
     session: SessionId,
     from: &str,
 ) -> Result<bool, R::Error> {
-    let all = session_lease_keys(group, session);
-    let middle = session_lease_key(group, session, from);
-
-    for keys in [middle.clone()..all.end, all.start..middle] {
-        let mut is_found = false;
-        rows.scan(&keys, &mut |_, _| {
-            is_found = true;
-            false
-        })?;
-        if is_found {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let mut examined = 0;
+    let mut is_found = false;
+    let keys = rows::keys_from(LEASE, group, from.as_bytes());
+    rows.scan(&keys, &mut |_, value| {
+        let held = rows::unpack::<LeaseRow>(value).ok().and_then(|it| it.held);
+        is_found = held.is_some_and(|held| held.session == session);
+        examined += 1;
+        !is_found && examined < NEARBY_NAMES
+    })?;
+    Ok(is_found)
 }
 
 /// Returns the names of a session's leases, of which there are at most [`HELD_MAX`].

@@ -40,22 +40,38 @@ fn release(rows: &mut CountingRows, session: SessionId, shard: usize) {
     apply(rows, group(), Version::new(2), &command).unwrap();
 }
 
-#[test]
-fn leaving_a_share_passes_few_deleted_rows_for_each_shard() {
-    const SHARDS: usize = 2_000;
+const SHARDS: usize = 2_000;
+
+/// Releases the shards of a session that holds every `members`th one, and returns how many deleted
+/// rows that passes.
+fn tombstones_passed(members: usize, order: impl Iterator<Item = usize>) -> usize {
     let mut rows = CountingRows::default();
-    for shard in 0..2 * SHARDS {
-        acquire(&mut rows, session((shard / SHARDS) as u64), shard);
+    for shard in 0..members * SHARDS {
+        acquire(&mut rows, session((shard % members) as u64), shard);
     }
 
-    for shard in 0..SHARDS {
+    for position in order {
         assert!(has_session(&rows, group(), session(0)).unwrap());
-        release(&mut rows, session(0), shard);
+        release(&mut rows, session(0), position * members);
     }
     assert!(!has_session(&rows, group(), session(0)).unwrap());
+    rows.tombstones.get()
+}
 
-    let passed = rows.tombstones.get();
-    assert!(passed < 10 * SHARDS, "{passed}");
+#[test]
+fn leaving_a_share_passes_few_deleted_rows_for_each_shard() {
+    for members in [1, 3] {
+        let passed = tombstones_passed(members, 0..SHARDS);
+        assert!(passed < 10 * SHARDS, "{members} members: {passed}");
+    }
+}
+
+#[test]
+fn releases_in_descending_order_pass_few_deleted_rows_too() {
+    for members in [1, 3] {
+        let passed = tombstones_passed(members, (0..SHARDS).rev());
+        assert!(passed < 10 * SHARDS, "{members} members: {passed}");
+    }
 }
 
 #[test]
