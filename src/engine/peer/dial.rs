@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::contacts::{Contact, LinkError};
 use super::establish::{self, Route};
@@ -24,8 +25,8 @@ const OBSERVER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Durati
 /// The redial backoff after a permanent refusal.
 const REFUSED_BACKOFF_MS: u64 = 2_500;
 
-/// How long an observer waits before dialing the next voter. One link is enough to start, and
-/// staggering keeps a burst of observers from making three handshakes each.
+/// How long an observer waits before dialing the next voter, unless the dial fails sooner. One link
+/// is enough to start, and staggering keeps a burst of observers from making three handshakes each.
 const DIAL_STAGGER_DELAY: Duration = Duration::from_millis(250);
 
 /// How long after its first link an observer normally has a second: the stagger and a handshake.
@@ -56,10 +57,11 @@ pub(super) async fn run_dialer(links: Arc<Links>) {
         // Sorting by a random key shuffles the voters.
         new_voters.sort_by_cached_key(|_| links.context.random());
         for name in new_voters {
-            links.context.spawn(run_redial_loop(links.clone(), name));
+            let stagger = links.dial_stagger.child_token();
+            let redial_loop = run_redial_loop(links.clone(), name, stagger.clone());
+            links.context.spawn(redial_loop);
             if !links.local.is_voter() {
-                let delay = wait_for_next_dial();
-                links.dial_stagger.run_until_cancelled(delay).await;
+                stagger.run_until_cancelled(wait_for_next_dial()).await;
             }
         }
 
@@ -198,8 +200,9 @@ impl Congestion {
     }
 }
 
-/// Keeps the voter called `name` linked, redialing whenever the link is lost.
-async fn run_redial_loop(links: Arc<Links>, name: String) {
+/// Keeps the voter called `name` linked, redialing whenever the link is lost. Cancels `stagger` once
+/// a dial has failed in a way that the next voter's may not.
+async fn run_redial_loop(links: Arc<Links>, name: String, stagger: CancellationToken) {
     let mut changes = links.changes();
     let mut identity = links.local.identity();
     let mut redials = links.redials.subscribe();
@@ -241,6 +244,9 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         let error = dial_candidates(&links, &name).await;
         let is_permanent = error.as_ref().is_some_and(LinkError::is_permanent);
         let has_timed_out = matches!(error, Some(LinkError::Unresponsive { .. }));
+        if error.is_some() && !is_permanent {
+            stagger.cancel();
+        }
 
         let elapsed_ms = started_at.elapsed().as_millis() as u64;
         backoff.raise_to(Duration::from_millis(elapsed_ms));

@@ -498,6 +498,20 @@ async fn observer_staggers_its_dials() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn observer_dials_the_next_voter_as_soon_as_one_refuses() {
+    for last in ["a", "b", "c"] {
+        let net = SimNet::new(1);
+        let _voter = start_voter(&net, last, &disk_in(last, 1, Some(7)), "abc");
+
+        let started_at = tokio::time::Instant::now();
+        let observer = start(observer_config(&net, "abc"));
+        super::super::wait_for_voter_link(&observer).await;
+        let elapsed = started_at.elapsed();
+        assert!(elapsed < Duration::from_millis(50), "{last}: {elapsed:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn observer_that_needs_every_voter_dials_them_together() {
     let net = SimNet::new(1);
     let (_voters, _) = start_three_voters(&net).await;
