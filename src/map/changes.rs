@@ -4,10 +4,9 @@
 //! skips nor repeats a decision. Once it has caught up, it waits for its pages at the node's
 //! [`Dispatcher`].
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::stream::{BoxStream, StreamExt, try_unfold};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt, iter, try_unfold};
 
 use super::dispatcher::{Dispatcher, Page, read_page};
 use super::key::{MapKey, decode_key};
@@ -55,7 +54,6 @@ struct ChangePages {
     /// All decisions in `range` up to this version have been fetched.
     cursor: Version,
     range: Range,
-    page: VecDeque<Decided>,
 }
 
 impl<K, V> Changes<K, V>
@@ -69,22 +67,29 @@ where
             dispatcher: Dispatcher::of(&map.subscription),
             cursor: since,
             range,
-            page: VecDeque::new(),
         };
 
         let changes = try_unfold(
             (pages, map.types.clone()),
             |(mut pages, types)| async move {
                 let network = pages.subscription.network().clone();
-                let next = types.unless_conflict(&network, pages.next()).await?;
-                Ok::<_, OnceError>(Some((next, (pages, types))))
+                let page = types.unless_conflict(&network, pages.next()).await?;
+                let named = page.into_iter().map(move |slot| {
+                    let winner_name = network.name_of(slot.1.proposer());
+                    Ok((slot, winner_name))
+                });
+                Ok::<_, OnceError>(Some((iter(named), (pages, types))))
             },
         );
 
         // Decode outside the `try_unfold`, so that its future holds no `K` or `V` and a decode
         // error does not end the stream.
         let decoded = changes
-            .map(move |next| next.and_then(|(slot, name)| decode_change(&slot, name, &decoder)));
+            .try_flatten()
+            .map(move |next: Result<_, OnceError>| {
+                let (slot, winner_name) = next?;
+                decode_change(&slot, winner_name, &decoder)
+            });
         Self(decoded.boxed())
     }
 }
@@ -103,8 +108,8 @@ fn decode_change<K: MapKey, V>(
 }
 
 impl ChangePages {
-    /// Waits for the next decided slot, and returns it with the winner's name.
-    async fn next(&mut self) -> Result<(Decided, Option<String>), RequestError> {
+    /// Waits for the next page that has a decided slot.
+    async fn next(&mut self) -> Result<Vec<Decided>, RequestError> {
         let subscription = self.subscription.clone();
         let view = subscription.view();
         let mut watcher = KeyWatcher::new(&*subscription, None);
@@ -113,11 +118,6 @@ impl ChangePages {
         // how far the map has come only while the view is online.
         let mut target = None;
         loop {
-            if let Some((slot, record)) = self.page.pop_front() {
-                let winner_name = subscription.network().name_of(record.proposer());
-                return Ok(((slot, record), winner_name));
-            }
-
             target = target.or_else(|| view.is_online().then(|| view.cached_version()));
             let page = if target.is_some_and(|target| self.cursor >= target) {
                 self.dispatcher.next_page(&self.range, self.cursor).await
@@ -126,15 +126,20 @@ impl ChangePages {
             };
 
             match page {
-                Ok(page) if page.upto > self.cursor => self.accept(page),
+                Ok(page) if page.upto > self.cursor => {
+                    let slots = self.accept(page);
+                    if !slots.is_empty() {
+                        return Ok(slots);
+                    }
+                }
                 Ok(_) => target = Some(self.cursor),
                 Err(error) => watcher.wait_for_change(Err(error)).await?,
             }
         }
     }
 
-    /// Buffers the decisions of `page` that are after the cursor, and advances the cursor.
-    fn accept(&mut self, Page { mut slots, upto }: Page) {
+    /// Returns the decisions of `page` that are after the cursor, and advances the cursor.
+    fn accept(&mut self, Page { mut slots, upto }: Page) -> Vec<Decided> {
         slots.retain(|(_, record)| record.version > self.cursor);
 
         // Later reads on this node must include every slot that the stream yields.
@@ -142,6 +147,6 @@ impl ChangePages {
             self.subscription.observe_version(last.version, None);
         }
         self.cursor = upto;
-        self.page = slots.into();
+        slots
     }
 }
