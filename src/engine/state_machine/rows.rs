@@ -4,6 +4,7 @@
 //! A key starts with a one-byte table tag. In every table except `NAME` and `DEADLINE`, the group
 //! ID follows. Each table's comment reads "rest of the key -> value".
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -115,7 +116,8 @@ pub trait Rows {
     /// A failure to read or decode rows.
     type Error: From<MalformedError>;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Self::Error>;
+    /// Returns a row's value, which is borrowed if it is in memory.
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Self::Error>;
 
     /// Returns whether a row exists. An implementation can do that without loading the value.
     fn contains(&self, key: &[u8]) -> Result<bool, Self::Error> {
@@ -147,8 +149,8 @@ pub trait RowsMut: Rows {
 impl Rows for BTreeMap<Vec<u8>, Vec<u8>> {
     type Error = MalformedError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MalformedError> {
-        Ok(self.get(key).cloned())
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, MalformedError> {
+        Ok(self.get(key).map(Cow::from))
     }
 
     fn scan(

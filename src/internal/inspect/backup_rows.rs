@@ -1,6 +1,7 @@
 //! Random access to the rows of a backup file, through a sparse index with the first key of each
 //! page and a small LRU cache of decoded pages.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -97,12 +98,12 @@ impl BackupRows {
 impl Rows for BackupRows {
     type Error = Fault;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
         let mut found = None;
         // The key followed by a zero byte is the next possible key.
         let only_key = key.to_vec()..[key, &[0]].concat();
         self.scan(&only_key, &mut |_, value| {
-            found = Some(value.to_vec());
+            found = Some(value.to_vec().into());
             false
         })?;
         Ok(found)

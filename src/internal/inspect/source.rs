@@ -3,6 +3,7 @@
 //! Opening decodes every row, as a backup and a restore do, so that corruption is found before
 //! anything is reported and a source that passes can also be restored.
 
+use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -226,7 +227,7 @@ pub(super) fn is_user_data(group: GroupId) -> bool {
 impl Rows for SourceRows {
     type Error = Fault;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
         match self {
             Self::Directory { reader, .. } => Ok(reader.get(key)?),
             Self::Backup(rows) => rows.get(key),

@@ -4,6 +4,7 @@
 //! No transaction is open while a command runs. A lost or corrupt database is never recreated
 //! automatically, because every task would run again.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::fs;
 use std::io::ErrorKind;
@@ -418,7 +419,7 @@ fn verify_crc(key: &[u8], value: &[u8], stored_crc: u32) -> Result<(), Malformed
 impl Rows for Table<'_> {
     type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, StorageError> {
         let result = self.0.connection.query_row(
             "SELECT value, crc FROM rows WHERE key = ?1",
             [key],
@@ -429,7 +430,7 @@ impl Rows for Table<'_> {
             return Ok(None);
         };
         verify_crc(key, &value, crc)?;
-        Ok(Some(value))
+        Ok(Some(value.into()))
     }
 
     fn scan(

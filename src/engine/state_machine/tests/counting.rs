@@ -1,5 +1,6 @@
 //! A state that counts what is read from it, for the tests of costs.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +23,11 @@ pub(crate) struct CountingRows {
 impl Rows for CountingRows {
     type Error = MalformedError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, MalformedError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, MalformedError> {
         let value = self.rows.get(key);
         self.lookups.update(|lookups| lookups + 1);
         self.bytes.update(|bytes| bytes + value.map_or(0, Vec::len));
-        Ok(value.cloned())
+        Ok(value.map(Cow::from))
     }
 
     fn contains(&self, key: &[u8]) -> Result<bool, MalformedError> {

@@ -1,5 +1,6 @@
 //! Snapshot reads of the state: the memtable, then the Bloom filter, then redb.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::compaction::is_mostly_free;
@@ -155,9 +156,9 @@ impl From<MalformedError> for NotInMemory {
 impl Rows for RowsInMemory<'_> {
     type Error = NotInMemory;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NotInMemory> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, NotInMemory> {
         match self.0.memtable.get(key) {
-            Some(row) => Ok(row.value.map(<[u8]>::to_vec)),
+            Some(row) => Ok(row.value.map(Cow::Borrowed)),
             None if self.0.stored.is_absent(key) => Ok(None),
             None => Err(NotInMemory::NeedsDisk),
         }
@@ -187,15 +188,15 @@ impl Rows for RowsInMemory<'_> {
 impl Rows for StateReader {
     type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, StorageError> {
         self.shared.guarded(|| {
             if let Some(row) = self.memtable.get(key) {
-                return Ok(row.value.map(<[u8]>::to_vec));
+                return Ok(row.value.map(Cow::Borrowed));
             }
             if self.stored.is_absent(key) {
                 return Ok(None);
             }
-            Ok(self.stored.get(key)?.map(|(_, value)| value))
+            Ok(self.stored.get(key)?.map(|(_, value)| value.into()))
         })
     }
 

@@ -1,5 +1,6 @@
 //! A write buffer for one batch of log entries, with read-your-writes semantics.
 
+use std::borrow::Cow;
 use std::ops::Bound;
 
 use super::memtable::{RowChanges, RowVisitor, scan_over};
@@ -40,9 +41,9 @@ impl StateWriter {
 impl Rows for StateWriter {
     type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, StorageError> {
         match self.changes.get(key) {
-            Some(value) => Ok(value.clone()),
+            Some(value) => Ok(value.as_deref().map(Cow::Borrowed)),
             None => self.base.get(key),
         }
     }

@@ -19,7 +19,9 @@ fn full_disk_rolls_back_the_whole_transaction() {
     });
     let error = result.unwrap_err();
     assert!(error.message.contains("full"), "{}", error.message);
-    let small = database.read(&never_canceled, |table| Ok(table.get(b"small").unwrap()));
+    let small = database.read(&never_canceled, |table| {
+        Ok(table.get(b"small").unwrap().map(Vec::from))
+    });
     assert_eq!(small.unwrap(), None);
 }
 
@@ -45,7 +47,9 @@ fn concurrent_creators_share_one_database() {
         .unwrap()
         .unwrap();
     for key in 0..16 {
-        let value = database.read(&never_canceled, |table| Ok(table.get(&[key]).unwrap()));
+        let value = database.read(&never_canceled, |table| {
+            Ok(table.get(&[key]).unwrap().map(Vec::from))
+        });
         assert_eq!(value.unwrap(), Some(vec![key]));
     }
     let mut entries = fs::read_dir(dir.path()).unwrap();

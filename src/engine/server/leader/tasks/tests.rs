@@ -1,5 +1,6 @@
 //! Tests the leader's task rules: backoff, liveness and expiry.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Mutex;
@@ -48,8 +49,8 @@ impl FakeState {
 impl Rows for &FakeBackend {
     type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(lock(&self.0).rows.get(key).cloned())
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, StorageError> {
+        Ok(lock(&self.0).rows.get(key).cloned().map(Cow::Owned))
     }
 
     fn scan(

@@ -113,7 +113,10 @@ fn absent_key_is_not_read_from_disk() {
     let state = VoterState::open(&dyn_disk, config).unwrap();
     maintain(&state);
     write(&state, 2);
-    let get = |key| state.read().unwrap().get(&[key]);
+    let get = |key| {
+        let reader = state.read().unwrap();
+        reader.get(&[key]).map(|row| row.map(Vec::from))
+    };
     assert_eq!(get(1), Ok(Some(vec![1; 3_000])));
     assert_eq!(get(2), Ok(Some(vec![2; 3_000])));
     for page in 1..disk.bytes("state.pages").len() / 4096 {

@@ -37,7 +37,7 @@ fn filter_keys(state: &VoterState) -> u64 {
 
 fn assert_finds_all_rows(reader: &StateReader) {
     for (key, value) in read_all(reader).unwrap() {
-        assert_eq!(reader.get(&key), Ok(Some(value)));
+        assert_eq!(reader.get(&key), Ok(Some(value.into())));
     }
 }
 

@@ -83,7 +83,7 @@ fn assert_matches(state: &VoterState, model: &Model, rng: &mut StdRng) {
     assert!(read_all(&reader).unwrap() == *model);
     for _ in 0..20 {
         let key = random_key(rng);
-        assert!(reader.get(&key).unwrap().as_ref() == model.get(&key));
+        assert!(reader.get(&key) == Ok(model.get(&key).map(Into::into)));
         assert_eq!(reader.contains(&key).unwrap(), model.contains_key(&key));
     }
     let (range, limit) = (random_key(rng)..random_key(rng), rng.random_range(1..200));

@@ -16,7 +16,7 @@ fn memory_view_serves_only_memtable_and_absent_rows() {
     let reader = state.read().unwrap();
     let rows = RowsInMemory(&reader);
     assert_eq!(rows.get(&[1]), Err(NotInMemory::NeedsDisk));
-    assert_eq!(rows.get(&[2]), Ok(Some(b"recent".to_vec())));
+    assert_eq!(rows.get(&[2]), Ok(Some(b"recent".into())));
     assert_eq!(rows.get(&[3]), Ok(None));
     let scanned = rows.scan(&(vec![]..vec![255]), &mut |_, _| true);
     assert_eq!(scanned, Err(NotInMemory::NeedsDisk));

@@ -252,7 +252,7 @@ fn writer_reads_own_writes_and_readers_are_isolated() {
                 model.remove(&key);
             }
             let key = vec![rng.random_range(0..9), rng.random_range(0..9)];
-            assert_eq!(writer.get(&key).unwrap(), model.get(&key).cloned());
+            assert_eq!(writer.get(&key).unwrap(), model.get(&key).map(Into::into));
         }
         let range = vec![rng.random_range(0..9)]..vec![rng.random_range(0..9)];
         let (mut visited, limit) = (vec![], rng.random_range(1..40));

@@ -420,7 +420,10 @@ fn rows_staged_before_restart_are_found() {
     follower.persist().unwrap();
     let follower = open(&disk.kill()).unwrap();
     install(&leader, &follower).unwrap();
-    assert_eq!(follower.read().unwrap().get(&[1]), Ok(Some(vec![1; 11])));
+    assert_eq!(
+        follower.read().unwrap().get(&[1]),
+        Ok(Some(vec![1; 11].into()))
+    );
 }
 
 #[test]
