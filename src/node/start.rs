@@ -20,7 +20,7 @@ use super::thread::NodeThread;
 use super::voter_store::{DataLocation, Store};
 use super::{NetworkError, monitor, retirement, split_brain, voter_store};
 use crate::clock::Clock;
-use crate::engine::client::{Client, View};
+use crate::engine::client::Client;
 use crate::engine::context::Context;
 use crate::engine::node_state::{DrainStep, Event, State, StateCell, StopCause};
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
@@ -363,7 +363,9 @@ impl Node {
         }
 
         // Load every view before the disk closes, so that handles stay readable after shutdown.
-        self.client.for_each_view(View::load_blocking);
+        for view in self.client.views(|_| true) {
+            view.load_blocking();
+        }
 
         self.state.report(Event::Stop(StopCause::ShutDown));
         self.links.close("the node shuts down").await;

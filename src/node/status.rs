@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::health::VoterHealth;
 use super::start::Node;
 use super::{AdminError, Network};
-use crate::engine::client::{FromResponse, ReadIndexResponse};
+use crate::engine::client::{FromResponse, ReadIndexResponse, View};
 use crate::engine::node_state::RequestError;
 use crate::engine::peer::Presence;
 use crate::engine::protocol::RequestBody;
@@ -228,16 +229,12 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
 
 /// Returns the status of each cell that this node has a handle to.
 fn open_cells(node: &Node) -> Vec<CellStatus> {
-    let mut cells = Vec::new();
-    node.client.for_each_view(|view| {
-        if view.key.slot.is_empty() {
-            cells.push(CellStatus {
-                group: view.key.group,
-                version: view.version(),
-                decided: view.record().is_some(),
-                online: view.is_online(),
-            });
-        }
-    });
-    cells
+    let status_of = |view: Arc<View>| CellStatus {
+        group: view.key.group,
+        version: view.version(),
+        decided: view.record().is_some(),
+        online: view.is_online(),
+    };
+    let views = node.client.views(|key| key.slot.is_empty());
+    views.into_iter().map(status_of).collect()
 }

@@ -137,8 +137,9 @@ impl Client {
         self.views.open(key, name, denied, interest)
     }
 
-    pub(crate) fn for_each_view(&self, visit: impl FnMut(&View)) {
-        self.views.for_each(visit);
+    /// Returns the open views whose keys match, in key order.
+    pub(crate) fn views(&self, is_match: impl Fn(&WatchKey) -> bool) -> Vec<Arc<View>> {
+        self.views.matching(is_match)
     }
 
     /// Records what a write has returned about a cell or a whole map.

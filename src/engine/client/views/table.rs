@@ -319,15 +319,11 @@ impl Views {
         table.views.get(key).map(|entry| entry.view.clone())
     }
 
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(&View)) {
-        // Copy the views first, because `visit` may open or drop handles.
-        let views: Vec<_> = self
-            .table()
-            .views
-            .values()
-            .map(|entry| entry.view.clone())
-            .collect();
-        views.iter().for_each(|view| visit(view));
+    /// Returns the views whose keys match, in key order.
+    pub(crate) fn matching(&self, is_match: impl Fn(&WatchKey) -> bool) -> Vec<Arc<View>> {
+        let table = self.table();
+        let entries = table.views.iter().filter(|(key, _)| is_match(key));
+        entries.map(|(_, entry)| entry.view.clone()).collect()
     }
 
     /// Returns the subscribed keys that are not online: those that the voter rejected, and those
@@ -350,7 +346,9 @@ impl Views {
     }
 
     pub(crate) fn set_all_offline(&self) {
-        self.for_each(|view| view.set_online(false));
+        for view in self.matching(|_| true) {
+            view.set_online(false);
+        }
     }
 
     /// Merges an update from the watch into the views that still exist.
