@@ -97,15 +97,16 @@ fn spellings_of(part: &str) -> [String; 6] {
     ]
 }
 
-/// Masks a short `value` only as that of a parameter, so that `?page=1` leaves `1 of 10` readable.
+/// Masks a short `value` only after `=` or a quote, so that `?page=1` leaves `row 1 of 10` readable.
 fn mask_parameter(text: &str, value: &str) -> String {
     let mut masked = String::with_capacity(text.len());
     let mut copied = 0;
 
     for (start, _) in text.match_indices(value) {
         let end = start + value.len();
-        let follows_name = ["=", "%3D"].iter().any(|it| text[..start].ends_with(it));
-        if follows_name && !text[end..].starts_with(char::is_alphanumeric) {
+        let before = &text[..start];
+        let is_value = before.ends_with(['=', '"', '\'']) || before.ends_with("%3D");
+        if is_value && !text[end..].starts_with(char::is_alphanumeric) {
             masked.push_str(&text[copied..start]);
             masked.push_str(MASK);
             copied = end;
@@ -143,6 +144,10 @@ mod tests {
             ("no route /cron/pa th-key", "no route /cron/***"),
             ("ab/cd+ef== or ab/cd ef==", "*** or ***"),
             (r#"{"key":"ab\/cd+ef=="}"#, r#"{"key":"***"}"#),
+            (
+                r#"{"page":"1"} {'page': '1'}"#,
+                r#"{"page":"***"} {'page': '***'}"#,
+            ),
             ("next=%2Fcron%2Fpa%2520th-key", "next=%2Fcron%2F***"),
             ("bad token Bearer header-key", "bad token Bearer ***"),
             (

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
 use super::credentials::Credentials;
-use super::html::visible_text;
+use super::html::{is_page, visible_text};
 use crate::engine::state_machine::job::Retry;
 use crate::engine::state_machine::task::Outcome;
 use crate::job::outcome::{ActionResult, OutputTail, one_line};
@@ -37,9 +37,7 @@ pub(super) async fn read_failure(
 ) -> ActionResult {
     let status = response.status();
     let retry_after = header(&response, RETRY_AFTER).unwrap_or("").to_owned();
-    let is_html = header(&response, CONTENT_TYPE)
-        .unwrap_or("")
-        .contains("html");
+    let is_html = header(&response, CONTENT_TYPE).is_some_and(|it| it.contains("html"));
 
     // The body of a redirect quotes its target, whose query may be a credential.
     let body = if status.is_redirection() {
@@ -49,8 +47,9 @@ pub(super) async fn read_failure(
     };
     let mut text = credentials.mask(&body);
 
-    // A page states its error at the top, and ends with its footer.
-    if is_html {
+    // A page states its error at the top, and ends with its footer. Flask and PHP label a traceback
+    // as HTML too, but that ends with its cause.
+    if is_html && is_page(&text) {
         text = one_line(&visible_text(&text));
         text.truncate(text.floor_char_boundary(PAGE_TEXT_BYTES_MAX));
     }

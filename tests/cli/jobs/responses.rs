@@ -139,3 +139,16 @@ fn html_error_page_is_quoted_from_its_beginning_and_without_scripts() {
     assert!(error.starts_with(beginning), "{error}");
     assert!(!error.contains("track"), "{error}");
 }
+
+#[apply(test_case!)]
+fn traceback_that_is_labeled_as_html_keeps_its_cause() {
+    let voter = Voter::start(":", WORKER);
+    let addr = serve(format!(
+        "500 Internal Server Error\r\nContent-Type: text/html\r\n\r\n{}OperationalError: refused",
+        "File \"app.py\", line 7, in <module>\n".repeat(50)
+    ));
+
+    let execution = run_with(&voter, "trace", json!({"api": format!("http://{addr}/")}));
+    let error = execution["error"].as_str().unwrap();
+    assert!(error.ends_with("OperationalError: refused"), "{error}");
+}
