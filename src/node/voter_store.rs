@@ -33,6 +33,9 @@ use crate::sync::lock;
 /// The name of the identity file in a data directory.
 pub(super) const IDENTITY: &str = "identity";
 
+/// What the data directory of a running voter always has: its identity, its state and its log.
+const LASTING_FILES: [&str; 3] = [IDENTITY, "state.pages", "log"];
+
 /// The first byte of an identity file that holds a `Retirement`, followed by the identity.
 const RETIRED_VERSION: u8 = 2;
 
@@ -455,9 +458,10 @@ pub(super) async fn run_data_dir_check(store: Arc<Store>) {
             return;
         }
 
-        let file = dir.join(IDENTITY);
-        let exists = tokio::task::spawn_blocking(move || file.try_exists());
-        let is_missing = matches!(exists.await, Ok(Ok(false)));
+        let paths = LASTING_FILES.map(|name| dir.join(name));
+        let is_gone = |path: &PathBuf| matches!(path.try_exists(), Ok(false));
+        let is_missing = tokio::task::spawn_blocking(move || paths.iter().any(is_gone));
+        let is_missing = is_missing.await.unwrap_or(false);
         store.log.metrics().data_dir_missing.set(is_missing.into());
 
         if is_missing && logged_at.is_none_or(|at| at.elapsed() >= DIR_ERROR_LOG_INTERVAL) {

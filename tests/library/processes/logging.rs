@@ -71,6 +71,20 @@ fn voter_logs_that_its_data_directory_was_deleted() {
     });
 }
 
+#[test]
+fn voter_logs_that_its_state_or_its_log_was_deleted() {
+    let mut cluster = Cluster::new("partly-deleted");
+    cluster.start_all([0, 1, 2]);
+    std::fs::remove_file(cluster.data_dir(0).join("state.pages")).unwrap();
+    std::fs::remove_dir_all(cluster.data_dir(1).join("log")).unwrap();
+
+    let expected = "the data directory was deleted or moved";
+    until("both voters log the error", || {
+        cluster.node(0).log().contains(expected) && cluster.node(1).log().contains(expected)
+    });
+    assert!(!cluster.node(2).log().contains(expected));
+}
+
 /// Returns the log of a program that exits, or drops its `Network`, without a shutdown.
 fn logged_when_dropped(before_the_runtime: bool) -> String {
     #[derive(Clone, Default)]
