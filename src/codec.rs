@@ -123,8 +123,9 @@ pub enum EncodeError {
     /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in the self-describing
     /// encoding, which excludes:
     ///
-    /// - `Some(None)` and `Some(())`, which would be read as `None`. `Some(Value::Null)`, which
-    ///   bincode cannot carry either, is stored as in JSON and read as `None`;
+    /// - `Some(None)` and `Some(())`, which would be read as `None`. A value that bincode cannot
+    ///   carry either is stored as in JSON instead, where `Some(())` and `Some(Value::Null)` are
+    ///   read as `None`, and a flattened `None` as a struct of `None`s;
     /// - an `untagged` variant that an earlier variant also accepts. If their contents are
     ///   identical, this is detected only at the top level of the value;
     /// - a value that its type normalizes on deserialization, unless bincode could carry it.

@@ -87,7 +87,7 @@ impl OnceConfig {
     /// name is that of `(K, V)`.
     ///
     /// Values under the name of a [standard type](Encoding::Auto) are in bincode, which records no
-    /// type. Under the name `u32`, an `i64` reads 7 as -4, so keep such a type and convert.
+    /// type. Under the name `u32`, a newtype of `i64` reads 7 as -4, so keep the type and convert.
     #[must_use]
     pub fn type_name(mut self, name: impl Into<String>) -> Self {
         self.type_name = Some(name.into());
