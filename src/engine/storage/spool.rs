@@ -33,7 +33,10 @@ pub(crate) enum SpoolError {
 
 #[derive(Default)]
 struct SpoolProgress {
-    frames: Vec<SpooledFrame>,
+    /// The end offset of each frame.
+    frame_ends: Vec<u64>,
+    /// The CRC-32 of each frame.
+    checksums: Vec<u32>,
     /// Set once no more frames will follow.
     outcome: Option<Result<(), SpoolError>>,
 }
@@ -41,18 +44,16 @@ struct SpoolProgress {
 pub(crate) struct SpoolWriter {
     disk: Arc<dyn Disk>,
     file: Arc<dyn DiskFile>,
-    /// The offset of the next frame.
-    end: u64,
     progress: watch::Sender<SpoolProgress>,
     writeback: Writeback,
 }
 
 pub(crate) struct SpoolReader {
+    file: Arc<dyn DiskFile>,
     progress: watch::Receiver<SpoolProgress>,
 }
 
 /// The location of a frame in the spool file.
-#[derive(Clone)]
 pub(crate) struct SpooledFrame {
     file: Arc<dyn DiskFile>,
     offset: u64,
@@ -78,12 +79,12 @@ pub(super) fn open(
 
     let progress = watch::Sender::default();
     let reader = SpoolReader {
+        file: file.clone(),
         progress: progress.subscribe(),
     };
     let writer = SpoolWriter {
         disk: disk.clone(),
         file,
-        end: 0,
         progress,
         writeback: Writeback::default(),
     };
@@ -114,10 +115,14 @@ impl SpoolWriter {
         let outcome = match next() {
             Ok(None) => Ok(()),
             Err(error) => Err(SpoolError::Failed(error.to_string())),
-            Ok(Some(frame)) => match self.write(&frame) {
-                Ok(()) => return Some((self, next)),
-                Err(error) => Err(error),
-            },
+            Ok(Some(frame)) => {
+                let last_end = self.progress.borrow().frame_ends.last().copied();
+                let offset = last_end.unwrap_or(0);
+                match self.write(offset, &frame) {
+                    Ok(_) => return Some((self, next)),
+                    Err(error) => Err(error),
+                }
+            }
         };
 
         // Release the source of the frames before the reader learns the outcome.
@@ -135,25 +140,22 @@ impl SpoolWriter {
         }
     }
 
-    /// Appends a frame, and publishes it to the reader.
-    fn write(&mut self, frame: &[u8]) -> Result<(), SpoolError> {
+    /// Writes a frame at `offset` and returns its end offset.
+    fn write(&mut self, offset: u64, frame: &[u8]) -> Result<u64, SpoolError> {
+        let end = offset + frame.len() as u64;
         check_room(self.disk.as_ref(), frame.len() as u64)?;
 
         self.file
-            .write_at(self.end, frame)
+            .write_at(offset, frame)
             .and_then(|()| self.writeback.on_write(frame.len(), || self.file.sync()))
             .map_err(unwritable)?;
 
-        let written = SpooledFrame {
-            file: self.file.clone(),
-            offset: self.end,
-            bytes: frame.len(),
-            checksum: crc32fast::hash(frame),
-        };
-        self.end += frame.len() as u64;
-        self.progress
-            .send_modify(|progress| progress.frames.push(written));
-        Ok(())
+        let checksum = crc32fast::hash(frame);
+        self.progress.send_modify(|progress| {
+            progress.frame_ends.push(end);
+            progress.checksums.push(checksum);
+        });
+        Ok(end)
     }
 }
 
@@ -161,16 +163,29 @@ impl SpoolReader {
     /// Waits until frame `n` is written. Returns `None` if `n` is past the last frame.
     pub(crate) async fn frame(&mut self, n: usize) -> Result<Option<SpooledFrame>, SpoolError> {
         let is_ready =
-            |progress: &SpoolProgress| progress.frames.len() > n || progress.outcome.is_some();
+            |progress: &SpoolProgress| progress.frame_ends.len() > n || progress.outcome.is_some();
         let Ok(progress) = self.progress.wait_for(is_ready).await else {
             return Err(SpoolError::Failed("the writer thread has exited".into()));
         };
 
-        match (progress.frames.get(n), &progress.outcome) {
-            // The writer has failed before this frame.
-            (None, Some(Err(error))) => Err(error.clone()),
-            (frame, _) => Ok(frame.cloned()),
-        }
+        let Some(end) = progress.frame_ends.get(n) else {
+            // The writer has stopped before this frame, either at the end or with an error.
+            return match &progress.outcome {
+                Some(Err(error)) => Err(error.clone()),
+                Some(Ok(())) | None => Ok(None),
+            };
+        };
+
+        let offset = match n {
+            0 => 0,
+            _ => progress.frame_ends[n - 1],
+        };
+        Ok(Some(SpooledFrame {
+            file: self.file.clone(),
+            offset,
+            bytes: (end - offset) as usize,
+            checksum: progress.checksums[n],
+        }))
     }
 }
 
@@ -238,10 +253,9 @@ mod tests {
     async fn frame_lost_in_writeback_is_an_error() {
         let disk = SimDisk::new(1);
         let (writer, mut reader) = spool(&disk);
-        let file = writer.file.clone();
         writer.write_all(frames(3));
         disk.fail_after_syncs(0);
-        file.sync().unwrap_err();
+        reader.file.sync().unwrap_err();
         disk.evict();
         assert!(reader.frame(2).await.unwrap().unwrap().read().is_err());
     }
@@ -277,7 +291,7 @@ mod tests {
     fn frame_is_readable_once_written() {
         let (mut writer, mut reader) = spool(&SimDisk::new(1));
         assert!(reader.frame(0).now_or_never().is_none());
-        writer.write(b"first").unwrap();
+        writer.write(0, b"first").unwrap();
         assert!(matches!(reader.frame(0).now_or_never(), Some(Ok(Some(_)))));
         assert!(reader.frame(2).now_or_never().is_none());
     }
@@ -294,7 +308,6 @@ mod tests {
     fn write_succeeds_if_free_space_is_unknown() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
         let (mut writer, _reader) = open(&disk, 0).unwrap();
-        assert_eq!(writer.write(b"frame"), Ok(()));
-        assert_eq!(writer.end, 5);
+        assert_eq!(writer.write(0, b"frame"), Ok(5));
     }
 }
