@@ -26,12 +26,15 @@ fn calendar_period_needs_a_zone_unless_the_machine_has_utc() {
 }
 
 #[apply(test_case!)]
-fn tz_that_cannot_be_read_is_not_taken_for_utc() {
+fn tz_is_read_as_the_c_library_reads_it() {
     let refused = Lab::new().script("TZ=CET-1CEST once run a --every day -- echo ran");
     for text in ["in TZ is not UTC", "--timezone ZONE"] {
         assert!(refused.err.contains(text), "{refused:?}");
     }
     assert_eq!(refused.expect(64), "");
+
+    let unreadable = Lab::new().script("TZ=:/missing once run a --every day -- echo ran");
+    assert_eq!(unreadable.expect(0), "ran\n");
 }
 
 #[apply(test_case!)]

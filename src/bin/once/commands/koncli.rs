@@ -161,10 +161,11 @@ pub(crate) fn dispatch(koncli: &KoncliArgs, matches: &ArgMatches) -> ExitResult 
 pub(crate) fn wait_after_usage_error(args: &[OsString]) {
     // The command line could not be parsed, so only its words are known.
     let words: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
-    // A word after an option may be its value, as in `-n list`. `check` counts even there, because
-    // an unset variable leaves an option without its value.
+    // A namespace can have the name of a subcommand, as in `-n list`. `check` counts even there,
+    // because an unset variable leaves the option without its value.
     let subcommand = words.array_windows().find_map(|&[previous, word]| {
-        let is_subcommand = KoncliCommand::has_subcommand(word) && !previous.starts_with('-');
+        let is_namespace = ["-n", "--namespace"].contains(&previous);
+        let is_subcommand = KoncliCommand::has_subcommand(word) && !is_namespace;
         (is_subcommand || word == "check").then_some(word)
     });
     let may_give_up = words.iter().any(|word| word.starts_with("--answer-within"));

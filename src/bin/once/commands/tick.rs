@@ -142,8 +142,14 @@ fn zone_settings() -> Vec<(&'static str, Option<TimeZone>)> {
         let zone = TimeZone::get(&value).or_else(|_| TimeZone::posix(&value));
         settings.push(("CRON_TZ", zone.ok()));
     }
-    if std::env::var_os("TZ").is_some() {
-        settings.push(("TZ", TimeZone::try_system().ok()));
+
+    // The C library adds the dates to a rule that lacks them, such as `CET-1CEST`, and takes any
+    // other value that it cannot read for UTC.
+    if let Ok(value) = std::env::var("TZ")
+        && let Ok(zone) =
+            TimeZone::try_system().or_else(|_| TimeZone::posix(&format!("{value},M3.2.0,M11.1.0")))
+    {
+        settings.push(("TZ", Some(zone)));
     }
 
     // The link names the zone. Its contents count too, because in a container the link still names
