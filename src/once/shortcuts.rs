@@ -65,7 +65,7 @@ impl<'a> SlotWatch<'a> {
         view.mark_awaited();
     }
 
-    /// Waits until this node learns of the slot's decision, which never ends if the node is down.
+    /// Waits until this node learns of the slot's decision. Never returns if the node is down.
     pub(super) async fn wait_for_decision(&self) -> Arc<Record> {
         let view = self.slot.subscription.view();
         let decision = async {

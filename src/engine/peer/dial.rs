@@ -25,8 +25,9 @@ const OBSERVER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Durati
 /// The redial backoff after a permanent refusal.
 const REFUSED_BACKOFF_MS: u64 = 2_500;
 
-/// How long an observer waits before dialing the next voter, unless the dial fails sooner. One link
-/// is enough to start, and staggering keeps a burst of observers from making three handshakes each.
+/// How long an observer waits before dialing the next voter, unless the dial fails sooner for a
+/// transient reason. One link is enough to start, and staggering keeps a burst of observers from
+/// making three handshakes each.
 const DIAL_STAGGER_DELAY: Duration = Duration::from_millis(250);
 
 /// How long after its first link an observer normally has a second: the stagger and a handshake.

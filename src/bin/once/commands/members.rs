@@ -96,7 +96,6 @@ pub(super) async fn list(cluster: &Cluster) -> Result<Vec<MemberStatus>, AdminEr
 
 async fn set_voters(
     cluster: &Cluster,
-
     args: &SetVotersArgs,
 ) -> Result<Vec<MemberStatus>, CliError> {
     if !args.yes && confirm::is_interactive() {

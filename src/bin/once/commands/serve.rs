@@ -396,7 +396,6 @@ async fn run_voter(
 /// `--drain` has passed or a second signal has arrived.
 async fn drain_on_signal(
     args: &ServeArgs,
-
     network: &Network,
     mut signals: StopSignals,
     drain_ended: &CancellationToken,

@@ -103,7 +103,7 @@ pub(crate) fn create_state_dir(dir: &Path) -> Result<(), CliError> {
     match name {
         Some(name) => Err(CliError::unavailable(format!(
             "{} is on a network file system ({name}), where locks are unreliable: set \
-                 {STATE_DIR_ENV} to a directory on a local disk, or use a cluster (--ticket-file)",
+             {STATE_DIR_ENV} to a directory on a local disk, or use a cluster (--ticket-file)",
             dir.display()
         ))),
         None => Ok(()),

@@ -13,7 +13,8 @@ use crate::id::{GroupId, Version};
 /// The most lease rows in a namespace. At this limit the tombstones are purged.
 pub(super) const NAMES_MAX: u64 = 2 * HELD_MAX;
 
-/// How many of the following names a release examines for another lease of its session.
+/// How many names, from its own on, a release examines for another lease of its session. A session
+/// whose leases lie further apart is scanned from its first one.
 const NEARBY_NAMES: u64 = 16;
 
 #[derive(Debug, Default, PartialEq, Eq, Encode, Decode)]
