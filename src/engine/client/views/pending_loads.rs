@@ -2,6 +2,7 @@
 //! that a stalled disk cannot hang the application and a burst of handles cannot take every thread.
 
 use std::collections::VecDeque;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -71,8 +72,17 @@ impl PendingLoads {
         if queue.threads < THREADS_MAX {
             queue.threads += 1;
             drop(queue);
-            let worker = Worker(Some(self.clone()));
-            blocking.spawn(move || worker.run());
+
+            // A worker that is dropped without running drops the queued loads instead, which
+            // releases their waiters.
+            let worker = DropGuard::new(self.clone(), |loads| while loads.next().is_some() {});
+            blocking.spawn(move || {
+                while let Some(queued) = worker.next() {
+                    queued();
+                }
+                // This worker no longer counts as a thread, so it must not take further loads.
+                DropGuard::dismiss(worker);
+            });
         }
     }
 
@@ -117,30 +127,6 @@ impl PendingLoads {
         self.is_stalled.store(false, Ordering::Relaxed);
         self.condvar.notify_all();
         is_loading.cleared.notify_waiters();
-    }
-}
-
-/// Runs queued loads on one thread. A worker that is dropped without running drops those loads
-/// instead, which releases their waiters.
-struct Worker(Option<Arc<PendingLoads>>);
-
-impl Worker {
-    fn run(mut self) {
-        while let Some(load) = self.0.as_ref().and_then(|loads| loads.next()) {
-            load();
-        }
-
-        // This worker no longer counts as a thread, so `Drop` must not take further loads.
-        self.0 = None;
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        let Some(loads) = &self.0 else { return };
-        while let Some(load) = loads.next() {
-            drop(load);
-        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Once, OnceLock, Weak};
 
@@ -112,7 +113,7 @@ impl View {
     /// Loads this voter's state on first use, because many handles are never read. Blocks the
     /// thread for up to a second if the state is only on disk and the view is not online.
     pub(crate) fn load_blocking(&self) {
-        self.initial_load.call_once(|| self.start_load());
+        self.start_load();
 
         // An online view has already received everything that the disk could add.
         if self.is_loading.is_set() && !self.is_online() {
@@ -123,36 +124,42 @@ impl View {
     /// Loads this voter's state on first use without blocking the thread. Async callers use it
     /// before the synchronous accessors.
     pub(crate) async fn load(&self) {
-        self.initial_load.call_once(|| self.start_load());
+        self.start_load();
         self.is_loading.wait().await;
     }
 
+    /// Starts the load from this voter's state, unless it has already been started.
     fn start_load(&self) {
         let Some(server) = &self.context.server else {
             return;
         };
 
-        match server.key_state_in_memory(&self.key) {
-            Ok(Some(state)) => self.observe(&state),
-            Ok(None) => {
-                self.is_loading.set();
-                // The load owns the guard, so the flag is cleared even if the load never runs.
-                let load = LoadGuard(self.this.clone());
-                let loads = &self.context.pending_loads;
-                loads.push(&server.blocking, Box::new(move || load.run()));
-            }
-            // A voter that cannot read its state is about to stop.
-            Err(_) => {}
-        }
-    }
-
-    /// Merges this voter's current state into the view. Call it on a thread that may block.
-    fn load_from_disk(&self) {
-        if let Some(server) = &self.context.server
-            && let Ok(state) = server.key_state_blocking(&self.key)
-        {
-            self.observe(&state);
-        }
+        self.initial_load
+            .call_once(|| match server.key_state_in_memory(&self.key) {
+                Ok(Some(state)) => self.observe(&state),
+                Ok(None) => {
+                    self.is_loading.set();
+                    // The load owns the guard, so the flag is cleared even if the load never runs.
+                    let this = DropGuard::new(self.this.clone(), |this| {
+                        if let Some(view) = this.upgrade() {
+                            view.context.pending_loads.finish(&view.is_loading);
+                        }
+                    });
+                    let load = move || {
+                        if let Some(view) = this.upgrade()
+                            && let Some(voter) = &view.context.server
+                            && let Ok(state) = voter.key_state_blocking(&view.key)
+                        {
+                            view.observe(&state);
+                        }
+                    };
+                    self.context
+                        .pending_loads
+                        .push(&server.blocking, Box::new(load));
+                }
+                // A voter that cannot read its state is about to stop.
+                Err(_) => {}
+            });
     }
 
     /// Returns whether the record is known, without loading it.
@@ -207,7 +214,7 @@ impl View {
     /// Returns the highest version observed so far, without waiting for the disk. It is never below
     /// a version that a handle has returned.
     pub(crate) fn cached_version(&self) -> Version {
-        self.initial_load.call_once(|| self.start_load());
+        self.start_load();
 
         // `observe` sets the record before the version, so the record may be ahead.
         let published = *self.version.borrow();
@@ -245,7 +252,7 @@ impl View {
     /// commit.
     pub(crate) fn versions(&self) -> watch::Receiver<Version> {
         self.mark_awaited();
-        self.initial_load.call_once(|| self.start_load());
+        self.start_load();
         self.version.subscribe()
     }
 
@@ -287,25 +294,6 @@ impl View {
     pub(crate) fn set_online(&self, online: bool) {
         self.online
             .send_if_modified(|current| std::mem::replace(current, online) != online);
-    }
-}
-
-/// A load from disk in progress. Dropping it finishes the load, even if its closure never ran.
-struct LoadGuard(Weak<View>);
-
-impl LoadGuard {
-    fn run(self) {
-        if let Some(view) = self.0.upgrade() {
-            view.load_from_disk();
-        }
-    }
-}
-
-impl Drop for LoadGuard {
-    fn drop(&mut self) {
-        if let Some(view) = self.0.upgrade() {
-            view.context.pending_loads.finish(&view.is_loading);
-        }
     }
 }
 
