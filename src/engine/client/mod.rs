@@ -405,13 +405,11 @@ impl Client {
         }
 
         // An observer dials its voters one after another, so the next may not be connected yet.
-        let mut changes = self.links.changes();
         let has_untried = || {
             let mut linked = self.links.linked_voters().into_iter();
             linked.any(|voter| !tried.contains(&voter))
         };
-        let connecting = async { while !has_untried() && changes.changed().await.is_ok() {} };
-        let _ = timeout(FIRST_ATTEMPT_TIMEOUT, connecting).await;
+        let _ = timeout(FIRST_ATTEMPT_TIMEOUT, self.links.wait_until(has_untried)).await;
 
         let mut voters = self.links.linked_voters();
         voters.sort_by_cached_key(|voter| (tried.contains(voter), self.links.context.random()));

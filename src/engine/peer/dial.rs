@@ -150,12 +150,7 @@ pub(crate) async fn answers_at_address(links: &Arc<Links>, voter: &Member) -> bo
 
 /// Waits until at least one voter is linked. An observer cannot send requests before that.
 pub(crate) async fn wait_for_voter_link(links: &Links) {
-    let mut changes = links.changes();
-    while links.linked_voters().is_empty() {
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
+    links.wait_until(|| !links.linked_voters().is_empty()).await;
 }
 
 /// Returns whether the node is linked and responds to a ping.
@@ -264,13 +259,7 @@ async fn run_redial_loop(links: Arc<Links>, name: String, stagger: CancellationT
 
         // Cut the backoff short if the voter dials this node, the local identity changes, or
         // another link waits for the voter.
-        let linked = async {
-            while links.peer_named(&name).is_none() {
-                if changes.changed().await.is_err() {
-                    break;
-                }
-            }
-        };
+        let linked = links.wait_until(|| links.peer_named(&name).is_some());
         let interrupted = async {
             tokio::select! {
                 () = linked => {}

@@ -561,12 +561,8 @@ impl Raft {
 
             // Do not wait for a successor that has disconnected, which happens if all voters are
             // stopping together.
-            let mut link_changes = self.links.changes();
-            let successor_left = async {
-                while self.links.is_linked(NodeId::from_u64(successor)) {
-                    let _ = link_changes.changed().await;
-                }
-            };
+            let has_left = || !self.links.is_linked(NodeId::from_u64(successor));
+            let successor_left = self.links.wait_until(has_left);
 
             // If the transfer does not finish in time, a regular election follows.
             tokio::select! {

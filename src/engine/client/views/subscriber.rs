@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{Fuse, FusedFuture};
-use tokio::time::{Instant, sleep};
+use futures::future::{Fuse, FusedFuture, OptionFuture};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::source::{Source, Visit};
 use crate::engine::client::Client;
@@ -127,8 +127,9 @@ impl Subscriber {
         let mut next_change_at = Instant::now();
 
         // A voter returns to its own server as soon as that has caught up.
-        let local_server = client.server.clone().filter(|_| remote_voter.is_some());
-        let mut local_recovered = pin!(wait_for_local_server(local_server));
+        let local_server = client.server.as_deref().filter(|_| remote_voter.is_some());
+        let caught_up = local_server.map(Server::wait_until_caught_up);
+        let mut local_recovered = pin!(OptionFuture::from(caught_up));
         let check_voter = || is_unresponsive(&client, remote_voter).fuse();
         let mut voter_check = pin!(check_voter());
 
@@ -164,7 +165,7 @@ impl Subscriber {
                     visit.update_subscriptions(views, added, removed).await?;
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
-                () = sleep_until_set(resubscribe_at) => {
+                Some(()) = OptionFuture::from(resubscribe_at.map(sleep_until)) => {
                     visit.update_subscriptions(views, views.offline_keys(), Vec::new()).await?;
                     resubscribe_at = None;
                 }
@@ -174,7 +175,7 @@ impl Subscriber {
                     }
                     voter_check.set(check_voter());
                 }
-                () = &mut local_recovered => return None,
+                Some(()) = &mut local_recovered => return None,
                 () = &mut failover => {
                     if !visit.source.is_mid_update() {
                         return None;
@@ -256,13 +257,6 @@ async fn is_unresponsive(client: &Client, voter: Option<NodeId>) -> bool {
     }
 }
 
-async fn sleep_until_set(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
-    }
-}
-
 /// Waits until the `current` source has had `delay` to recover while there was another. A new link
 /// often ends the outage, and a move would then take the views offline once more.
 async fn wait_for_failover(client: &Client, current: Option<NodeId>, delay: Duration) {
@@ -276,17 +270,6 @@ async fn wait_for_other_source(client: &Client, current: Option<NodeId>) {
     let has_own_server = client.is_voter() && current.is_some();
     let is_other = |voter: NodeId| Some(voter) != current;
 
-    let mut changes = client.links.changes();
-    while !has_own_server && !client.links.linked_voters().into_iter().any(is_other) {
-        // This cannot fail, because the client keeps the links alive.
-        let _ = changes.changed().await;
-    }
-}
-
-/// Waits until the local server has caught up again. Never returns without one.
-async fn wait_for_local_server(server: Option<Arc<Server>>) {
-    match server {
-        Some(server) => server.wait_until_caught_up().await,
-        None => std::future::pending().await,
-    }
+    let has_other = || has_own_server || client.links.linked_voters().into_iter().any(is_other);
+    client.links.wait_until(has_other).await;
 }

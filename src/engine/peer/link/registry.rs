@@ -255,6 +255,17 @@ impl Links {
         self.changes_tx.subscribe()
     }
 
+    /// Waits until `condition` holds, checking it again whenever a link to a voter is added or
+    /// removed. Cancel safe.
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        // `wait_for` would lock the channel while `condition` locks the links.
+        let mut changes = self.changes();
+        while !condition() {
+            // This cannot fail, because `self` owns the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
     /// Returns why the named voter is not linked.
     pub(crate) fn link_error(&self, name: &str) -> Option<LinkError> {
         if let Some(cause) = self.local.retirement() {

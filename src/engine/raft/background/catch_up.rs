@@ -66,12 +66,7 @@ pub(crate) async fn send_snapshot(
     // a second. Drop the reader first, because it would keep redb from reusing space.
     if !links.is_linked(to) {
         drop(rows);
-        let mut changes = links.changes();
-        while !links.is_linked(to) {
-            if changes.changed().await.is_err() {
-                break;
-            }
-        }
+        links.wait_until(|| links.is_linked(to)).await;
         return Err("the follower was not connected".into());
     }
 
