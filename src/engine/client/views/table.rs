@@ -73,11 +73,6 @@ impl ViewTable {
         let was_subscribed = std::mem::replace(&mut entry.is_subscribed, true);
         !was_subscribed
     }
-
-    /// Returns when the oldest delayed key was opened.
-    fn oldest_opening(&self) -> Option<Instant> {
-        self.delayed.keys().next().map(|(opened_at, _)| *opened_at)
-    }
 }
 
 /// What the owner of a [`ViewGuard`] needs.
@@ -258,7 +253,8 @@ impl Views {
                 // Under load the delay is long. Check again after the short one, because the load
                 // may have ended by then.
                 let recheck_at = Instant::now() + SUBSCRIBE_DELAY;
-                let due = table.oldest_opening().map(|opened_at| opened_at + delay);
+                let oldest = table.delayed.keys().next();
+                let due = oldest.map(|(opened_at, _)| *opened_at + delay);
                 table.wake_at = due.map(|due| due.min(recheck_at));
                 table.wake_at
             };
@@ -283,10 +279,10 @@ impl Views {
         // Awaited keys are due immediately, and the others once their delay has passed.
         let mut due = Vec::from_iter(std::mem::take(&mut *lock(&self.context.newly_awaited)));
         let now = Instant::now();
-        while table.oldest_opening().is_some_and(|at| at + delay <= now) {
-            if let Some((_, key)) = table.delayed.pop_first() {
-                due.push(key);
-            }
+        while let Some(oldest) = table.delayed.first_entry()
+            && oldest.key().0 + delay <= now
+        {
+            due.push(oldest.remove());
         }
 
         due.retain(|key| table.mark_subscribed(key));
