@@ -34,6 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -44,7 +45,7 @@ pub(crate) use call::{Call, Continuation};
 pub(in crate::engine::client) use scheduler::Lane;
 
 use queue::Position;
-use runner::Runner;
+use runner::Arrival;
 use scheduler::{Admitted, Priority, Request, Scheduler};
 
 use crate::engine::context::Context;
@@ -71,8 +72,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(in crate::engine::client) struct Admission {
     state: Mutex<State>,
-    /// Exempt requests are not counted as in flight.
-    runner: Runner<Option<InFlight>>,
+    /// The runner's queue, which drops a request if the node has stopped. It needs no bound of its
+    /// own, because admission limits the requests. Exempt requests are not counted as in flight.
+    runner: UnboundedSender<Arrival<Option<InFlight>>>,
     context: Arc<Context>,
     node_state: Arc<StateCell>,
     metrics: Arc<NodeMetrics>,
@@ -141,7 +143,7 @@ impl Admission {
             last_refusal_at: None,
             last_warning_at: None,
         };
-        let (runner, arrivals) = Runner::new();
+        let (runner, arrivals) = unbounded();
         let admission = Arc::new(Self {
             state: Mutex::new(state),
             runner,
@@ -151,7 +153,7 @@ impl Admission {
         });
 
         let owner = admission.clone();
-        admission.context.spawn(arrivals.run(move |ended| {
+        admission.context.spawn(runner::run(arrivals, move |ended| {
             if let Some(in_flight) = ended {
                 owner.finish(in_flight);
             }
@@ -236,7 +238,9 @@ impl Admission {
             let _ = tx.send(output);
         };
 
-        self.runner.run(task.in_current_span().boxed(), None);
+        let _ = self
+            .runner
+            .unbounded_send((task.in_current_span().boxed(), None));
         self.receive(rx, deadline).await
     }
 
@@ -333,7 +337,7 @@ impl Admission {
             signals: signals.clone(),
         });
         let in_flight = InFlight { admitted, signals };
-        self.runner.run(sending, Some(in_flight));
+        let _ = self.runner.unbounded_send((sending, Some(in_flight)));
     }
 
     /// Stops counting a request that has ended, and starts the next ones.
