@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use super::expiring;
 use super::job::{self, JobRow};
-use super::names::CellName;
-use super::rows::{self, JOB, KeyRange, NAME, RECORD, Rows, TASK};
+use super::rows::{self, JOB, KeyRange, NAME, RECORD, Rows, TASK, table_keys};
 use super::slots::Record;
 use super::task::{self, ClaimId, HistoryAction, TaskRow};
-use crate::codec::MalformedError;
 use crate::id::{GroupId, GroupKind, Version};
+
+pub(crate) use super::rows::page;
 
 /// What an entry is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,30 +157,14 @@ impl Removals {
     }
 }
 
-/// Returns the keys of the rows that name cells, which [`cell_name`] decodes.
+/// Returns the keys of the rows that name cells, which `CellName::from_key` decodes.
 pub(crate) fn cell_name_keys() -> KeyRange {
     table_keys(NAME)
-}
-
-pub(crate) fn cell_name(key: &[u8]) -> Result<CellName, MalformedError> {
-    CellName::from_key(key)
 }
 
 /// Returns the keys of a map's records.
 pub(crate) fn map_keys(map: GroupId) -> KeyRange {
     rows::group_keys(RECORD, map)
-}
-
-/// Returns the first page of a range, and the key at which the next page starts.
-pub(crate) fn page<R: Rows>(
-    rows: &R,
-    range: &KeyRange,
-) -> Result<rows::Page<rows::KeyedRow, Vec<u8>>, R::Error> {
-    rows::page(rows, range)
-}
-
-fn table_keys(table: u8) -> KeyRange {
-    vec![table]..vec![table + 1]
 }
 
 #[cfg(test)]

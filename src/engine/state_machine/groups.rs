@@ -40,17 +40,6 @@ pub(super) fn advance<R: RowsMut>(
     Ok(())
 }
 
-/// Sets the map's version and counts one more decided slot.
-pub(super) fn count_slot<R: RowsMut>(
-    rows: &mut R,
-    map: GroupId,
-    version: Version,
-) -> Result<(), R::Error> {
-    let slots = head(rows, map)?.slots + 1;
-    put_head(rows, map, &GroupHead { version, slots });
-    Ok(())
-}
-
 pub(super) fn put_head<R: RowsMut>(rows: &mut R, group: GroupId, head: &GroupHead) {
     rows.put(rows::key(HEAD, group, &[]), rows::pack(head));
 }

@@ -74,7 +74,7 @@ impl CellName {
         [&[NAME], store, &[0], type_name].concat()
     }
 
-    pub(super) fn from_key(key: &[u8]) -> Result<Self, MalformedError> {
+    pub(crate) fn from_key(key: &[u8]) -> Result<Self, MalformedError> {
         let text = std::str::from_utf8(&key[1..]).ok();
         let (store, type_name) = text
             .and_then(|text| text.split_once('\0'))

@@ -186,6 +186,11 @@ pub(super) fn key(table: u8, group: GroupId, suffix: &[u8]) -> Vec<u8> {
     [&[table], &group.as_bytes()[..], suffix].concat()
 }
 
+/// Returns all keys of a table.
+pub(super) fn table_keys(table: u8) -> KeyRange {
+    vec![table]..vec![table + 1]
+}
+
 /// Returns the range of a group's keys in a table.
 pub(super) fn group_keys(table: u8, group: GroupId) -> KeyRange {
     keys_from(table, group, &[])
@@ -244,7 +249,7 @@ pub(super) fn find<T: Decode<()>, R: Rows>(rows: &R, key: &[u8]) -> Result<Optio
 }
 
 /// Returns the first page of a range, and the key at which the next page starts.
-pub(super) fn page<R: Rows>(
+pub(crate) fn page<R: Rows>(
     rows: &R,
     range: &KeyRange,
 ) -> Result<Page<KeyedRow, Vec<u8>>, R::Error> {

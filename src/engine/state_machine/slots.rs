@@ -88,7 +88,7 @@ pub(crate) enum RecordKind {
 impl RecordKind {
     /// Returns the keys of all rows that hold a record.
     pub(crate) fn row_keys() -> KeyRange {
-        vec![RECORD]..vec![RECORD + 1]
+        rows::table_keys(RECORD)
     }
 
     /// Returns a key that follows both `key` and all other records of its group.
@@ -280,7 +280,8 @@ pub(super) fn write<'a, R: RowsMut>(
     rows.put(rows::key(RECORD, group, slot), rows::pack(&record));
     if group.is_map() {
         groups::index_change(rows, group, version, slot);
-        groups::count_slot(rows, group, version)?;
+        let slots = count(rows, group)? + 1;
+        groups::put_head(rows, group, &groups::GroupHead { version, slots });
     } else if let Some(name) = name {
         names::put(rows, group, name);
     }

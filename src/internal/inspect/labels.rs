@@ -128,7 +128,7 @@ impl<'a> Labels<'a> {
 
 /// Decodes a cell's name. A source with a malformed one does not open.
 fn decode_name(key: &[u8]) -> Option<CellName> {
-    entries::cell_name(key).ok()
+    CellName::from_key(key).ok()
 }
 
 /// Returns the store ID and the type name that each source has in a row of the map of map types.

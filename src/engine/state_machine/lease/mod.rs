@@ -162,11 +162,8 @@ impl fmt::Display for LeaseCommand {
 }
 
 pub(crate) fn check_ttl(ttl_ms: u64) -> Result<(), &'static str> {
-    if (TTL_MS_MIN..=TTL_MS_MAX).contains(&ttl_ms) {
-        Ok(())
-    } else {
-        Err("a lease's TTL must be between 1 second and 1 hour")
-    }
+    let is_valid = (TTL_MS_MIN..=TTL_MS_MAX).contains(&ttl_ms);
+    is_valid.ok_or("a lease's TTL must be between 1 second and 1 hour")
 }
 
 pub fn check_holder(holder: &str) -> Result<(), &'static str> {

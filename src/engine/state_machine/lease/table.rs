@@ -259,7 +259,7 @@ pub(super) fn free<R: RowsMut>(
     let mut totals = totals(rows, group)?;
 
     // A name without a row gets no tombstone. Raising `purged` fences off a late `Acquire` instead.
-    if rows.get(&lease_key(group, name))?.is_none() {
+    if !has_row(rows, group, name)? {
         totals.purged = version;
         put_totals(rows, group, &totals);
         return Ok(());
