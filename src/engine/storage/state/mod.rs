@@ -377,13 +377,7 @@ impl VoterState {
             .flushed_bytes
             .fetch_add(self.file_bytes(), Ordering::Relaxed);
 
-        if is_installed {
-            Ok(())
-        } else {
-            Err(StorageError::Read(
-                "pages of the snapshot are missing".into(),
-            ))
-        }
+        is_installed.ok_or_else(|| StorageError::Read("pages of the snapshot are missing".into()))
     }
 
     /// Returns the bytes of all pages that have arrived since the state was opened.
@@ -407,7 +401,7 @@ impl VoterState {
             .last_checked_bytes
             .store(bytes, Ordering::Relaxed);
 
-        if !StateReader::without_memtable(&self.shared)?.is_mostly_free(bytes)? {
+        if !self.read_flushed()?.is_mostly_free(bytes)? {
             return Ok(());
         }
 

@@ -24,7 +24,7 @@ pub struct StateReader {
     memtable: Memtable,
     stored: Arc<StoredRows>,
     /// Must be the last field, so that the database outlives the read transaction.
-    shared: Arc<StateDatabase>,
+    pub(super) shared: Arc<StateDatabase>,
 }
 
 impl StateReader {
@@ -43,10 +43,6 @@ impl StateReader {
             memtable: Memtable::default(),
             ..Self::new(shared)?
         })
-    }
-
-    pub(super) fn shared(&self) -> &Arc<StateDatabase> {
-        &self.shared
     }
 
     /// Returns whether the rows occupy only a small part of `file_bytes`. Reads all rows.
@@ -115,11 +111,8 @@ impl StateReader {
         let free_bytes = self.shared.disk.free_bytes();
         let has_space = free_bytes.is_none_or(|free| free / FREE_TO_FILE_MIN >= file_bytes);
 
-        let changes_max = if has_space && !follows_transfer {
-            Some(pages::changes_max(self.stored.row_count, file_bytes))
-        } else {
-            None
-        };
+        let changes_max = (has_space && !follows_transfer)
+            .then(|| pages::changes_max(self.stored.row_count, file_bytes));
 
         self.shared.guarded(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
@@ -160,14 +153,6 @@ impl Rows for RowsInMemory<'_> {
         match self.0.memtable.get(key) {
             Some(row) => Ok(row.value.map(Cow::Borrowed)),
             None if self.0.stored.is_absent(key) => Ok(None),
-            None => Err(NotInMemory::NeedsDisk),
-        }
-    }
-
-    fn contains(&self, key: &[u8]) -> Result<bool, NotInMemory> {
-        match self.0.memtable.get(key) {
-            Some(row) => Ok(row.value.is_some()),
-            None if self.0.stored.is_absent(key) => Ok(false),
             None => Err(NotInMemory::NeedsDisk),
         }
     }

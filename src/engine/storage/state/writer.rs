@@ -31,7 +31,7 @@ impl StateWriter {
         at: LogPosition,
         new_membership: Option<&[u8]>,
     ) -> Result<(), StorageError> {
-        let shared = self.base.shared().clone();
+        let shared = self.base.shared.clone();
         // Release the snapshot first, so that the memtable need not copy its list of runs.
         drop(self.base);
         shared.commit(&self.changes, at, new_membership)
