@@ -101,14 +101,14 @@ async fn list(cluster: &Cluster) -> ExitResult {
             console::print("DECIDED               BYTES    BY                ID (TYPE)\n")?;
         }
         let line = format!(
-            "{:<20}  {:<7}  {:<16}  {} ({})",
+            "{:<20}  {:<7}  {:<16}  {} ({})\n",
             console::format_time(cell.proposed_at),
             cell.bytes,
             proposer_name(cluster, &cell),
             console::escape(&cell.id),
             console::escape(&cell.type_name),
         );
-        console::print(&format!("{line}\n"))?;
+        console::print(&line)?;
     }
     Ok(0)
 }
@@ -163,8 +163,8 @@ async fn get(cluster: &Cluster, args: &GetCellArgs) -> ExitResult {
 
     // Any value can be shown as escaped bytes. A self-describing one is also shown as JSON.
     let mut object = as_json(cluster, cell);
-    object["value"] = value.escape_ascii().to_string().into();
     let mut display_value = value.escape_ascii().to_string();
+    object["value"] = display_value.as_str().into();
     if let Some(json) = crate::output::value_json::to_json(&value) {
         display_value = console::escape_json(&json.to_string());
         object["json"] = json;
