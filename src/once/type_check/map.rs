@@ -358,9 +358,12 @@ impl Check {
 
     async fn check_key_type(&self) -> Result<(), OnceError> {
         let named = split_pair(&self.map.type_name).map(|(key_type, _)| key_type);
-        let Some(own) = self.map.key_type.filter(|own| named != Some(own)) else {
+        let Some(own) = self.map.key_type else {
             return Ok(());
         };
+        if named == Some(own) {
+            return self.check_named_key_type(own).await;
+        }
 
         let known = match named.filter(|name| is_standard(name)) {
             Some(name) => Some(name.into()),
@@ -377,6 +380,21 @@ impl Check {
 
         let conflict = first.and_then(|it| self.map.conflict(Difference::KeyType, &it));
         conflict.map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Checks the key type that the map is named after. One that is not standard keeps its name
+    /// when its fields are edited, so it must still fit the first keys.
+    async fn check_named_key_type(&self, own: &str) -> Result<(), OnceError> {
+        if is_standard(own) {
+            return Ok(());
+        }
+
+        let KeyFits { best, worst } = self.fit_first_keys().await?;
+        let is_edited = best < KeyFit::Valid && worst == KeyFit::Foreign;
+        match self.map.conflict(Difference::KeyType, UNRECORDED_KEY_TYPE) {
+            Some(conflict) if is_edited => Err(conflict.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns what to compare a standard key type with, if anything, in a map whose key type has

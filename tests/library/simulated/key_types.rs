@@ -100,18 +100,18 @@ async fn type_that_runs_out_of_bytes_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn enum_opens_its_map_after_a_rollback_although_it_lacks_every_stored_variant() {
-    let cluster = Cluster::start(1).await.unwrap();
-    let open = |node| {
-        let config = OnceConfig::new().type_name("seen");
-        OnceMap::expiring_with_config(node, "seen", Duration::from_secs(3_600), config)
-    };
-    let newer: OnceMap<Account, u32> = open(cluster.voter(0));
-    newer.write(account(1, 7), 1).await.unwrap();
+    for config in [OnceConfig::new(), OnceConfig::new().type_name("seen")] {
+        let cluster = Cluster::start(1).await.unwrap();
+        let ttl = Duration::from_secs(3_600);
+        let open = |node| OnceMap::expiring_with_config(node, "seen", ttl, config.clone());
+        let newer: OnceMap<Account, u32> = open(cluster.voter(0));
+        newer.write(account(1, 7), 1).await.unwrap();
 
-    let observer = cluster.observer().await.unwrap();
-    let older = open(&observer);
-    assert_eq!(older.get(&account(0, 7)).await, Ok(None));
-    assert!(older.claim(account(0, 7), 2).await.unwrap().is_won());
+        let observer = cluster.observer().await.unwrap();
+        let older = open(&observer);
+        assert_eq!(older.get(&account(0, 7)).await, Ok(None));
+        assert!(older.claim(account(0, 7), 2).await.unwrap().is_won());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,6 +130,7 @@ async fn enum_is_refused_by_the_keys_of_another_type() {
 #[tokio::test(start_paused = true)]
 async fn type_that_keeps_its_name_is_refused_if_its_keys_change_their_length() {
     /// Stands for a widened type, beside the keys of its earlier build.
+    #[derive(Clone)]
     struct Widened(u32);
 
     impl MapKey for Widened {
@@ -142,9 +143,13 @@ async fn type_that_keeps_its_name_is_refused_if_its_keys_change_their_length() {
         }
     }
 
-    let cluster = Cluster::start(1).await.unwrap();
-    open(cluster.voter(0)).write(Widened(7), 1).await.unwrap();
+    for config in [OnceConfig::new(), OnceConfig::new().type_name("owners")] {
+        let cluster = Cluster::start(1).await.unwrap();
+        let open = |node| OnceMap::writer_with_config(node, "owners", config.clone());
+        open(cluster.voter(0)).write(Widened(7), 1).await.unwrap();
 
-    let observer = cluster.observer().await.unwrap();
-    assert_conflict(open(&observer).claim(Widened(8), 2).await);
+        let observer = cluster.observer().await.unwrap();
+        assert_conflict(open(&observer).claim(Widened(8), 2).await);
+        assert_conflict(open(&observer).get(&Widened(8)).await);
+    }
 }
