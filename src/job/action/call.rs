@@ -270,7 +270,14 @@ impl ActionRunner {
             }
 
             let location = response::header(&response, LOCATION);
-            match redirect::target(&call.method, &url, response.status(), location) {
+            let is_url_secret = matches!(purpose, Purpose::Notification);
+            match redirect::target(
+                &call.method,
+                &url,
+                response.status(),
+                location,
+                is_url_secret,
+            ) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
                     return Err(RequestFailure::Rejected(reason, response.into()));

@@ -53,7 +53,7 @@ fn credentials_of_a_call_reach_neither_history_nor_log_nor_chat() {
         (
             "moved",
             "302 Found\r\nLocation: /en/TARGET\r\n\r\n",
-            "redirect to",
+            "/cron/*** not followed",
         ),
         (
             "missing",

@@ -7,12 +7,16 @@
 use reqwest::{Method, StatusCode};
 use url::Url;
 
-/// Returns the URL at which to repeat the call, or the reason not to follow the redirect.
+use crate::job::action::credentials::Credentials;
+
+/// Returns the URL at which to repeat the call, or the reason not to follow the redirect. That
+/// names the target's path unless the whole URL is a secret.
 pub(super) fn target(
     method: &Method,
     from: &Url,
     status: StatusCode,
     location: Option<&str>,
+    is_url_secret: bool,
 ) -> Result<Url, String> {
     let (is_permanent, keeps_method) = match status {
         StatusCode::MOVED_PERMANENTLY => (true, false),
@@ -38,9 +42,12 @@ pub(super) fn target(
     };
 
     // The path and the query may repeat a credential from the call's URL.
-    let origin = to.origin().ascii_serialization();
+    let mut shown = to.origin().ascii_serialization();
+    if !is_url_secret {
+        shown += &Credentials::of(from, &[]).mask(to.path().as_bytes());
+    }
     Err(format!(
-        "HTTP {status}: redirect to {origin} not followed, because {cause}: check the credentials, \
+        "HTTP {status}: redirect to {shown} not followed, because {cause}: check the credentials, \
          or call the final URL"
     ))
 }

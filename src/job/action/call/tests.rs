@@ -213,6 +213,7 @@ fn cross_origin_redirect_is_refused_except_https_upgrade() {
             &from,
             StatusCode::PERMANENT_REDIRECT,
             Some(to),
+            false,
         )
         .is_ok()
     };
@@ -235,7 +236,8 @@ fn permanent_redirect_must_keep_the_last_segment_and_the_query() {
         StatusCode::MOVED_PERMANENTLY,
         StatusCode::PERMANENT_REDIRECT,
     ] {
-        let is_followed = |to| redirect::target(&Method::GET, &from, status, Some(to)).is_ok();
+        let is_followed =
+            |to| redirect::target(&Method::GET, &from, status, Some(to), false).is_ok();
 
         for to in ["/v2/bill?key=k", "/cron/bill/?key=k", "/bill?key=%6B"] {
             assert!(is_followed(to), "{status} {to}");
