@@ -80,3 +80,28 @@ fn output_can_be_turned_off_without_silencing_the_worker() {
         assert!(!voter.has_logged("raft_once::job_output"), "{flags}");
     }
 }
+
+#[apply(test_case!)]
+fn output_does_not_displace_the_errors_of_a_log_that_is_read_late() {
+    // The reader takes nothing until the name of its pipe is gone.
+    let reader = "mkfifo pipe; (while [ -p pipe ]; do sleep 0.05; done; cat > log) < pipe &";
+    let voter = Voter::start(
+        &format!("{reader} :"),
+        "--jobs default --allow-commands 2> pipe",
+    );
+
+    // Together, these print twice as much as the queue holds.
+    let codes = 11..=16;
+    for code in codes.clone() {
+        let name = format!("job-{code}");
+        apply(&voter, &name, &format!("seq 5000; exit {code}"));
+        run(&voter.lab, &name);
+    }
+
+    voter.lab.script("rm pipe").expect(0);
+    for code in codes {
+        let error = format!("exit code {code}");
+        until(&error, || voter.has_logged(&error));
+    }
+    assert!(voter.has_logged("log lines were dropped"));
+}

@@ -16,6 +16,9 @@ use raft_once::internal::lock;
 
 const QUEUED_BYTES_MAX: usize = 1024 * 1024;
 
+/// Beyond this, the rest of the queue is kept for the process's own lines.
+const EXPENDABLE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 4 * 3;
+
 /// How long a process that exits waits for its last lines.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -88,6 +91,18 @@ pub(crate) fn write_lines(text: String) {
     queue.accepted += 1;
     queue.texts.push_back(text);
     CHANGED.notify_all();
+}
+
+/// Works like [`write_lines`], but drops `text` rather than older lines.
+pub(crate) fn write_lines_unless_behind(text: String) {
+    let mut queue = lock(&QUEUE);
+    if queue.bytes + text.len() > EXPENDABLE_BYTES_MAX {
+        queue.dropped_lines += text.lines().count() as u64;
+        return;
+    }
+
+    drop(queue);
+    write_lines(text);
 }
 
 /// Writes a message for the user, and waits briefly until it has been written.
