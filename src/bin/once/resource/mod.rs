@@ -232,7 +232,8 @@ impl Resource {
     /// Returns the state in `status`, as `once get` exports it, unless that is pending.
     pub(super) fn started_state(&self) -> Option<&str> {
         let state = self.status.as_ref()?.get("state")?.as_str()?;
-        (state != console::state_label(State::Pending)).then_some(state)
+        let is_pending = state.is_empty() || state == console::state_label(State::Pending);
+        (!is_pending).then_some(state)
     }
 
     pub(super) fn spec(&self) -> Result<TaskSpec, CliError> {
