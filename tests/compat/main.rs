@@ -1,5 +1,6 @@
 //! Compatibility with earlier releases: the stored data of each, and the processes of the latest.
 
+#[cfg(target_os = "linux")]
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
 
