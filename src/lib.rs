@@ -120,7 +120,7 @@
 // Tests may reuse a variable name from one step to the next.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]
 // Only whole modules depend on the feature `cli`, so other builds lack the callers of some items.
-#![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
+#![cfg_attr(not(all(feature = "cli", unix)), allow(dead_code, unused_imports))]
 
 /// Compiles the examples in these pages as doc tests.
 #[cfg(doctest)]

@@ -182,7 +182,7 @@ async fn unfollowed_redirect_is_not_retried() {
 }
 
 #[tokio::test]
-async fn redirect_to_a_login_page_fails_and_is_named_by_its_origin() {
+async fn redirect_to_a_login_page_fails_and_is_named_without_its_query() {
     let (addr, _) = serve(None, |path| match path {
         "/302" | "/303" | "/307" => format!(
             "HTTP/1.1 {} Moved\r\nlocation: /login?key=s3cret\r\n\r\nSee /login?key=s3cret",
@@ -198,7 +198,7 @@ async fn redirect_to_a_login_page_fails_and_is_named_by_its_origin() {
             let result = call(&runner, &format!("http://{addr}/{status}"), &extra_fields).await;
 
             let error = result.unwrap_err();
-            assert!(error.contains(&format!("http://{addr} ")), "{error}");
+            assert!(error.contains(&format!("http://{addr}/login ")), "{error}");
             assert!(!error.contains("s3cret"), "{error}");
         }
     }
@@ -274,6 +274,7 @@ async fn body_that_stalls_fails_the_attempt() {
     );
 }
 
+#[cfg(all(feature = "cli", unix))]
 #[tokio::test]
 async fn body_that_is_cut_off_fails_the_attempt_unless_only_its_connection_ends_it() {
     let respond = |path: &str| {
@@ -302,6 +303,8 @@ async fn body_that_is_cut_off_fails_the_attempt_unless_only_its_connection_ends_
     }
 }
 
+/// Only the command depends on rcgen.
+#[cfg(all(feature = "cli", unix))]
 fn self_signed_tls() -> (Arc<ServerConfig>, RootCertStore) {
     let certified_key = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
     let key = PrivateKeyDer::try_from(certified_key.signing_key.serialize_der()).unwrap();
@@ -316,6 +319,7 @@ fn self_signed_tls() -> (Arc<ServerConfig>, RootCertStore) {
     (Arc::new(config), roots)
 }
 
+#[cfg(all(feature = "cli", unix))]
 #[tokio::test]
 async fn https_call_requires_trusted_certificate() {
     let (config, roots) = self_signed_tls();
