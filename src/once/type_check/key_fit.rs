@@ -4,6 +4,8 @@
 //! and an enum can lack a variant that a newer build has written. Encodings are prefix-free, so
 //! such a type never passes the end of the key, and never finds a valid key before that end.
 
+use std::panic::catch_unwind;
+
 use crate::engine::state_machine::SLOT_BYTES_MAX;
 
 /// Consumes a key from the front of the bytes, and returns whether it is valid.
@@ -23,7 +25,13 @@ pub(super) enum KeyFit {
 }
 
 impl KeyFit {
+    /// A type that panics shows nothing, so it counts as rejecting the key. A program that never
+    /// lists its map may have left `decode` unimplemented.
     pub(super) fn of(key: &[u8], read_key: ReadKey) -> Self {
+        catch_unwind(|| Self::read(key, read_key)).unwrap_or(Self::Rejected)
+    }
+
+    fn read(key: &[u8], read_key: ReadKey) -> Self {
         let mut unread = key;
         if read_key(&mut unread) && unread.is_empty() {
             return Self::Valid;

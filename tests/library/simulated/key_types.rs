@@ -89,6 +89,31 @@ async fn wrapper_that_rejects_stored_keys_opens_the_map() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn type_that_cannot_decode_at_all_opens_its_map() {
+    #[derive(Clone)]
+    struct WriteOnly(u32);
+
+    impl MapKey for WriteOnly {
+        fn encode(&self, bytes: &mut Vec<u8>) {
+            self.0.encode(bytes);
+        }
+
+        fn decode(_: &mut &[u8]) -> Option<Self> {
+            unimplemented!()
+        }
+    }
+
+    let cluster = Cluster::start(1).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    for (node, key) in [(cluster.voter(0), 1), (&observer, 2)] {
+        let claim = OnceMap::writer(node, "owners")
+            .claim(WriteOnly(key), 0)
+            .await;
+        assert!(claim.unwrap().is_won());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn type_that_runs_out_of_bytes_is_refused() {
     let cluster = Cluster::start(1).await.unwrap();
     let node = cluster.voter(0);
