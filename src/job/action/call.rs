@@ -270,14 +270,10 @@ impl ActionRunner {
             }
 
             let location = response::header(&response, LOCATION);
-            let is_url_secret = matches!(purpose, Purpose::Notification);
-            match redirect::target(
-                &call.method,
-                &url,
-                response.status(),
-                location,
-                is_url_secret,
-            ) {
+            // The whole URL of a notification is a secret.
+            let credentials = matches!(purpose, Purpose::Action)
+                .then(|| Credentials::of(&call.url, &call.headers));
+            match redirect::target(&call.method, &url, response.status(), location, credentials) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
                     return Err(RequestFailure::Rejected(reason, response.into()));

@@ -8,12 +8,6 @@ const HIDDEN: [(&str, &str); 4] = [
     ("<", ">"),
 ];
 
-/// Returns whether `text` is a whole page, rather than a fragment or plain text.
-pub(super) fn is_page(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    text.contains("<html") || text.contains("<!doctype html")
-}
-
 /// Replaces each tag, script, style sheet and comment with a space.
 pub(super) fn visible_text(html: &str) -> String {
     // The copy has the same offsets, because only ASCII letters change.

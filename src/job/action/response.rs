@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
 use super::credentials::Credentials;
-use super::html::{is_page, visible_text};
+use super::html::visible_text;
 use crate::engine::state_machine::job::Retry;
 use crate::engine::state_machine::task::Outcome;
 use crate::job::outcome::{ActionResult, OutputTail, one_line};
@@ -47,11 +47,14 @@ pub(super) async fn read_failure(
     };
     let mut text = credentials.mask(&body);
 
-    // A page states its error at the top, and ends with its footer. Flask and PHP label a traceback
-    // as HTML too, but that ends with its cause.
-    if is_html && is_page(&text) {
+    // A page states its error at the top, and ends with its footer. Flask and PHP label a fragment
+    // or a plain traceback as HTML too, but those end with their cause.
+    if is_html && text.contains("</") {
+        let is_page = text.to_ascii_lowercase().contains("<html");
         text = one_line(&visible_text(&text));
-        text.truncate(text.floor_char_boundary(PAGE_TEXT_BYTES_MAX));
+        if is_page {
+            text.truncate(text.floor_char_boundary(PAGE_TEXT_BYTES_MAX));
+        }
     }
 
     ActionResult {

@@ -52,7 +52,7 @@ fn credentials_of_a_call_reach_neither_history_nor_log_nor_chat() {
     for (name, response, quoted) in [
         (
             "moved",
-            "302 Found\r\nLocation: /en/TARGET\r\n\r\n",
+            "302 Found\r\nLocation: /s3cret-in-header/TARGET\r\n\r\n",
             "/cron/*** not followed",
         ),
         (
@@ -143,12 +143,15 @@ fn html_error_page_is_quoted_from_its_beginning_and_without_scripts() {
 #[apply(test_case!)]
 fn traceback_that_is_labeled_as_html_keeps_its_cause() {
     let voter = Voter::start(":", WORKER);
-    let addr = serve(format!(
-        "500 Internal Server Error\r\nContent-Type: text/html\r\n\r\n{}OperationalError: refused",
-        "File \"app.py\", line 7, in <module>\n".repeat(50)
-    ));
+    let frames = "File \"app.py\", line 7, in <module>\n".repeat(50);
 
-    let execution = run_with(&voter, "trace", json!({"api": format!("http://{addr}/")}));
-    let error = execution["error"].as_str().unwrap();
-    assert!(error.ends_with("OperationalError: refused"), "{error}");
+    for (name, label) in [("plain", "Error"), ("fragment", "<b>Error</b>")] {
+        let addr = serve(format!(
+            "500 Internal Server Error\r\nContent-Type: text/html\r\n\r\n{frames}{label} refused"
+        ));
+
+        let execution = run_with(&voter, name, json!({"api": format!("http://{addr}/")}));
+        let error = execution["error"].as_str().unwrap();
+        assert!(error.ends_with("Error refused"), "{error}");
+    }
 }

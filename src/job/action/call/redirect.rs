@@ -10,13 +10,13 @@ use url::Url;
 use crate::job::action::credentials::Credentials;
 
 /// Returns the URL at which to repeat the call, or the reason not to follow the redirect. That
-/// names the target's path unless the whole URL is a secret.
+/// names the target's path only if there are `credentials` to mask in it.
 pub(super) fn target(
     method: &Method,
     from: &Url,
     status: StatusCode,
     location: Option<&str>,
-    is_url_secret: bool,
+    credentials: Option<Credentials>,
 ) -> Result<Url, String> {
     let (is_permanent, keeps_method) = match status {
         StatusCode::MOVED_PERMANENTLY => (true, false),
@@ -41,10 +41,10 @@ pub(super) fn target(
         return Ok(to);
     };
 
-    // The path and the query may repeat a credential from the call's URL.
+    // The query and the parameters of the path may hold a session's ID.
     let mut shown = to.origin().ascii_serialization();
-    if !is_url_secret {
-        shown += &Credentials::of(from, &[]).mask(to.path().as_bytes());
+    if let (Some(credentials), Some(path)) = (credentials, to.path().split(';').next()) {
+        shown += &credentials.mask(path.as_bytes());
     }
     Err(format!(
         "HTTP {status}: redirect to {shown} not followed, because {cause}: check the credentials, \

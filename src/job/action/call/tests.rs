@@ -185,7 +185,7 @@ async fn unfollowed_redirect_is_not_retried() {
 async fn redirect_to_a_login_page_fails_and_is_named_without_its_query() {
     let (addr, _) = serve(None, |path| match path {
         "/302" | "/303" | "/307" => format!(
-            "HTTP/1.1 {} Moved\r\nlocation: /login?key=s3cret\r\n\r\nSee /login?key=s3cret",
+            "HTTP/1.1 {} Moved\r\nlocation: /login;id=s3cret?key=s3cret\r\n\r\nSee /login?key=s3cret",
             &path[1..]
         ),
         _ => ok(),
@@ -213,7 +213,7 @@ fn cross_origin_redirect_is_refused_except_https_upgrade() {
             &from,
             StatusCode::PERMANENT_REDIRECT,
             Some(to),
-            false,
+            None,
         )
         .is_ok()
     };
@@ -237,7 +237,7 @@ fn permanent_redirect_must_keep_the_last_segment_and_the_query() {
         StatusCode::PERMANENT_REDIRECT,
     ] {
         let is_followed =
-            |to| redirect::target(&Method::GET, &from, status, Some(to), false).is_ok();
+            |to| redirect::target(&Method::GET, &from, status, Some(to), None).is_ok();
 
         for to in ["/v2/bill?key=k", "/cron/bill/?key=k", "/bill?key=%6B"] {
             assert!(is_followed(to), "{status} {to}");
