@@ -33,9 +33,6 @@ use crate::sync::lock;
 /// The name of the identity file in a data directory.
 pub(super) const IDENTITY: &str = "identity";
 
-/// What the data directory of a running voter always has: its identity, its state and its log.
-const LASTING_FILES: [&str; 3] = [IDENTITY, "state.pages", "log"];
-
 /// The first byte of an identity file that holds a `Retirement`, followed by the identity.
 const RETIRED_VERSION: u8 = 2;
 
@@ -458,9 +455,8 @@ pub(super) async fn run_data_dir_check(store: Arc<Store>) {
             return;
         }
 
-        let paths = LASTING_FILES.map(|name| dir.join(name));
-        let is_gone = |path: &PathBuf| matches!(path.try_exists(), Ok(false));
-        let is_missing = tokio::task::spawn_blocking(move || paths.iter().any(is_gone));
+        let checked_dir = dir.clone();
+        let is_missing = tokio::task::spawn_blocking(move || has_lost_files(&checked_dir));
         let is_missing = is_missing.await.unwrap_or(false);
         store.log.metrics().data_dir_missing.set(is_missing.into());
 
@@ -474,6 +470,16 @@ pub(super) async fn run_data_dir_check(store: Arc<Store>) {
             );
         }
     }
+}
+
+/// Returns whether the directory of a running voter lacks its identity, its state or its log.
+fn has_lost_files(dir: &Path) -> bool {
+    let is_gone = |name| matches!(dir.join(name).try_exists(), Ok(false));
+    let is_log_empty = dir
+        .join("log")
+        .read_dir()
+        .is_ok_and(|mut it| it.next().is_none());
+    is_log_empty || [IDENTITY, "state.pages", "log"].into_iter().any(is_gone)
 }
 
 #[cfg(test)]

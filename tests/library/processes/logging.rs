@@ -76,7 +76,9 @@ fn voter_logs_that_its_state_or_its_log_was_deleted() {
     let mut cluster = Cluster::new("partly-deleted");
     cluster.start_all([0, 1, 2]);
     std::fs::remove_file(cluster.data_dir(0).join("state.pages")).unwrap();
-    std::fs::remove_dir_all(cluster.data_dir(1).join("log")).unwrap();
+    for segment in cluster.data_dir(1).join("log").read_dir().unwrap() {
+        std::fs::remove_file(segment.unwrap().path()).unwrap();
+    }
 
     let expected = "the data directory was deleted or moved";
     until("both voters log the error", || {
