@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 
 use raft_once::internal::{AUDIT_TARGET, JOB_OUTPUT_TARGET, LEADER_CHANGES_TARGET};
-use tracing::{Level, Metadata};
+use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -17,24 +17,7 @@ const LOG_FILTER_ENV: &str = "RUST_LOG";
 
 /// Writes to standard error, escaping control and bidirectional characters, because log lines quote
 /// the output of servers and commands.
-#[derive(Clone, Copy)]
-struct EscapingWriter {
-    /// Set for the output of jobs, which must not displace the worker's own lines.
-    is_expendable: bool,
-}
-
-impl MakeWriter<'_> for EscapingWriter {
-    type Writer = Self;
-
-    fn make_writer(&self) -> Self {
-        *self
-    }
-
-    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        let is_expendable = event.target() == JOB_OUTPUT_TARGET;
-        Self { is_expendable }
-    }
-}
+struct EscapingWriter(fn(String));
 
 impl Write for EscapingWriter {
     /// Writes `bytes`, which must consist of whole lines.
@@ -44,11 +27,7 @@ impl Write for EscapingWriter {
             .lines()
             .map(|line| console::escape(line) + "\n")
             .collect();
-        if self.is_expendable {
-            stderr::write_lines_unless_behind(lines);
-        } else {
-            stderr::write_lines(lines);
-        }
+        self.0(lines);
         Ok(bytes.len())
     }
 
@@ -116,10 +95,13 @@ pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
     };
 
     stderr::start_queue();
+
+    // The output of jobs must not displace the worker's own lines.
+    let writer = (|| EscapingWriter(stderr::write_lines_unless_behind))
+        .with_filter(|event| event.target() == JOB_OUTPUT_TARGET)
+        .or_else(|| EscapingWriter(stderr::write_lines));
     let layer = tracing_subscriber::fmt::layer()
-        .with_writer(EscapingWriter {
-            is_expendable: false,
-        })
+        .with_writer(writer)
         .with_ansi(false);
     // This cannot fail, because nothing else installs a subscriber.
     let _ = tracing_subscriber::registry()

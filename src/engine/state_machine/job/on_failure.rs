@@ -162,7 +162,7 @@ pub(super) fn remove_all<R: RowsMut>(
 ) -> Result<(), R::Error> {
     for table in [JOB_ON_FAILURE, JOB_LAST_REPORT] {
         let key = job.key(table, group);
-        if rows.get(&key)?.is_some() {
+        if rows.contains(&key)? {
             rows.delete(key);
         }
     }

@@ -45,7 +45,7 @@ pub(crate) fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Lease
 
 /// Returns whether a lease is held, or has been since tombstones were last purged.
 pub(crate) fn has_row<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<bool, R::Error> {
-    Ok(rows.get(&lease_key(group, name))?.is_some())
+    rows.contains(&lease_key(group, name))
 }
 
 /// Returns a page of held leases starting at name `from`, and the cursor of the next page.
@@ -153,7 +153,7 @@ pub(crate) fn has_session<R: Rows>(
     group: GroupId,
     session: SessionId,
 ) -> Result<bool, R::Error> {
-    Ok(rows.get(&session_key(group, session))?.is_some())
+    rows.contains(&session_key(group, session))
 }
 
 pub(crate) fn held_count<R: Rows>(rows: &R, group: GroupId) -> Result<u64, R::Error> {
@@ -223,7 +223,7 @@ pub(super) fn grant<R: RowsMut>(
 ) -> Result<(), R::Error> {
     let key = lease_key(group, &request.name);
     let mut totals = totals(rows, group)?;
-    if rows.get(&key)?.is_none() {
+    if !rows.contains(&key)? {
         totals.names += 1;
     }
     totals.held += 1;
