@@ -99,7 +99,7 @@ async fn type_that_cannot_decode_at_all_opens_its_map() {
         }
 
         fn decode(_: &mut &[u8]) -> Option<Self> {
-            unimplemented!()
+            panic!("this program never lists its map")
         }
     }
 
