@@ -178,3 +178,29 @@ async fn type_that_keeps_its_name_is_refused_if_its_keys_change_their_length() {
         assert_conflict(open(&observer).get(&Widened(8)).await);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn type_opens_its_map_if_only_some_keys_have_another_length() {
+    /// Stands for a type that was edited earlier: it reads only keys of four bytes.
+    #[derive(Clone)]
+    struct Raw(Vec<u8>);
+
+    impl MapKey for Raw {
+        fn encode(&self, bytes: &mut Vec<u8>) {
+            bytes.extend(&self.0);
+        }
+
+        fn decode(bytes: &mut &[u8]) -> Option<Self> {
+            <[u8; 4]>::decode(bytes).map(|key| Self(key.into()))
+        }
+    }
+
+    let cluster = Cluster::start(1).await.unwrap();
+    let first = OnceMap::writer(cluster.voter(0), "owners");
+    first.write(Raw(vec![1; 4]), 1).await.unwrap();
+    first.write(Raw(vec![2; 2]), 2).await.unwrap();
+
+    let observer = cluster.observer().await.unwrap();
+    let map = OnceMap::writer(&observer, "owners");
+    assert!(map.claim(Raw(vec![3; 4]), 3).await.unwrap().is_won());
+}

@@ -118,6 +118,30 @@ async fn one_of_two_types_wins_a_race_in_a_cluster_that_has_just_started() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_of_a_permanent_and_an_expiring_map_wins_a_race() {
+    let (_cluster, [voter, observer]) = start().await;
+    let roles = [
+        (&voter, &observer),
+        (&observer, &voter),
+        (&observer, &observer),
+    ];
+
+    for (round, (keeper, expirer)) in roles.into_iter().enumerate() {
+        let id = format!("owners/{round}");
+        let permanent = OnceMap::<u64, u32>::writer(keeper, &id);
+        let expiring = OnceMap::<u64, u32>::expiring(expirer, &id, HOUR);
+        let loser = match tokio::join!(permanent.claim(1, 1), expiring.claim(1, 2)) {
+            (Ok(_), Err(_)) => expiring,
+            (Err(_), Ok(_)) => permanent,
+            both_or_neither => panic!("{both_or_neither:?}"),
+        };
+
+        // Its name may be recorded by now, which must not let it in.
+        assert_refused(loser, "(u64, u32)").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn key_type_is_recorded_only_if_it_fits_the_keys_that_exist() {
     let (_cluster, [voter, observer]) = start().await;
     let config = || OnceConfig::new().type_name("orders.Owners");
@@ -319,6 +343,18 @@ async fn changed_standard_value_type_is_not_advised_to_pin_its_name() {
         assert!(message.contains("keep the value type \"u32\""), "{message}");
         assert!(!message.contains("type_name"), "{message}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cell_of_a_pair_is_not_taken_for_a_map_in_the_advice() {
+    let (_cluster, [voter, _]) = start().await;
+    let first = Once::writer(&voter, "cell");
+    first.write((old::Owner(1), 7_u32)).await.unwrap();
+
+    let moved = Once::<(new::Owner, u32)>::reader(&voter, "cell");
+    let name = type_name::<(old::Owner, u32)>();
+    let message = conflict(moved.read_linearizable().await, name);
+    assert!(message.contains("moved or renamed, open"), "{message}");
 }
 
 /// Asserts that every call of `map` that could mislead fails because of the type `existing`.

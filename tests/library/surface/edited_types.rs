@@ -140,6 +140,22 @@ async fn renamed_optional_field_is_an_error_wherever_it_is() {
 }
 
 #[tokio::test]
+async fn rename_is_found_behind_a_list_and_behind_other_edits() {
+    values! {
+        struct Id { id: u32 }
+    }
+    let id = || Id { id: 1 };
+
+    assert_renamed::<(Vec<u8>, Renamed)>((vec![1_u8, 2], user(1))).await;
+    assert_renamed::<(User, Renamed)>((id(), user(1))).await;
+
+    // The string after the edited struct looks like the key that it has gained or lost.
+    let key = || String::from("email");
+    assert_renamed::<(User, String, Renamed)>((id(), key(), user(1))).await;
+    assert_renamed::<(Id, String, Renamed)>((user(1), key(), user(1))).await;
+}
+
+#[tokio::test]
 async fn field_that_the_writer_has_left_out_too_is_no_rename() {
     values! {
         struct Wide {

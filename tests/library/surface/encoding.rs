@@ -172,6 +172,7 @@ async fn value_that_only_bincode_can_hold_is_refused_with_that_advice() {
     let auto = OnceConfig::new;
 
     assert_needs_bincode(limits(Some(None)), auto()).await;
+    assert_needs_bincode(Some(()), auto().type_name("Flag")).await;
     assert_needs_bincode(limits(None), auto().value_bytes_max(20)).await;
     assert_needs_bincode(OneSided { user_id: 7 }, auto()).await;
     assert_needs_bincode(OneSided { user_id: Some(7) }, auto()).await;
@@ -326,14 +327,15 @@ async fn ambiguous_deep_and_large_values_are_refused() {
         B { b: Option<u8> },
     }
     let network = network().await;
-    let deep = (0..129).fold(json!(1), |inner, _| json!([inner]));
+    let nested = |depth| (0..depth).fold(json!(1), |inner, _| json!([inner]));
     let auto = OnceConfig::new;
+    assert_eq!(stored(nested(128), auto()).await.0, nested(128));
     for error in [
         refusal(&network, Some(None::<u8>), self_describing()).await,
         refusal(&network, vec![Sparse::B { b: None }], auto()).await,
         refusal(&network, vec![Amount::Yen(Yen(5))], auto()).await,
         refusal(&network, Id::Group(5), auto()).await,
-        refusal(&network, deep, auto()).await,
+        refusal(&network, nested(129), auto()).await,
     ] {
         assert!(matches!(error, EncodeError::Unreadable(_)), "{error}");
     }

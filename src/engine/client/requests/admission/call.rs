@@ -216,3 +216,41 @@ impl Demand {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn closure_starts_only_a_few_concurrent_calls_as_begun_work() {
+        let first_request = || Call::waiting(async { Demand::of_call() });
+
+        Call::user_code(async {
+            let mut in_flight = Vec::new();
+            for _ in 0..NESTED_CALLS_MAX {
+                in_flight.push(first_request().await);
+            }
+            assert!(in_flight.iter().all(|it| it.priority == Priority::Begun));
+            assert_eq!(first_request().await.priority, Priority::Waiting);
+
+            in_flight.pop();
+            assert_eq!(first_request().await.priority, Priority::Begun);
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn only_new_work_changes_its_priority_once_it_has_begun() {
+        let second_request = async || {
+            Call::set_begun(true);
+            Demand::of_call().priority
+        };
+
+        assert_eq!(Call::waiting(second_request()).await, Priority::Begun);
+        assert_eq!(
+            Call::bounded(second_request()).await,
+            Priority::BegunBounded
+        );
+        assert_eq!(Call::urgent(second_request()).await, Priority::Heartbeat);
+    }
+}

@@ -441,6 +441,34 @@ mod tests {
     }
 
     #[test]
+    fn request_leaves_the_queue_when_it_is_removed_or_starts() {
+        let mut node = Node::with_full(Lane::Remote);
+        let canceled = request(Lane::Remote, Priority::Bounded, node.now);
+        let position = node.scheduler.push(canceled, ());
+        node.push(1, Lane::Remote, Priority::Waiting);
+
+        let removed = node.scheduler.remove(&canceled, position, node.now);
+        assert_eq!((removed, node.scheduler.queued()), (Some(()), 1));
+        assert_eq!(
+            (node.step(), node.scheduler.queued()),
+            (Priority::Waiting, 0)
+        );
+    }
+
+    #[test]
+    fn response_restarts_the_timeout_of_all_but_a_new_bounded_call() {
+        for (priority, has_expired) in [(Priority::Bounded, true), (Priority::Waiting, false)] {
+            let mut node = Node::with_full(Lane::Remote);
+            node.push(1, Lane::Remote, priority);
+
+            node.now += Duration::from_secs(6);
+            node.step();
+            let admitted = node.in_flight.last().unwrap();
+            assert_eq!(admitted.has_expired_in_queue(), has_expired, "{priority:?}");
+        }
+    }
+
+    #[test]
     fn begun_work_goes_first_but_starves_nothing() {
         let mut node = Node::with_full(Lane::Remote);
         for priority in [Priority::Waiting, Priority::Bounded, Priority::Begun] {
