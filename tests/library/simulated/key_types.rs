@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_once::testing::Cluster;
-use raft_once::{MapKey, Network, OnceConfig, OnceError, OnceMap};
+use raft_once::{MapKey, Network, NetworkBuilder, OnceConfig, OnceError, OnceMap, TicketScope};
 
 /// Opens a map under a pinned name, which does not show its key type.
 fn open<K: MapKey>(node: &Network) -> OnceMap<K, u32> {
@@ -33,6 +33,7 @@ impl MapKey for Email {
 }
 
 /// Wraps another key, without being a standard type.
+#[derive(Clone)]
 struct Wrapped<K>(K);
 
 impl<K: MapKey> MapKey for Wrapped<K> {
@@ -203,4 +204,18 @@ async fn type_opens_its_map_if_only_some_keys_have_another_length() {
     let observer = cluster.observer().await.unwrap();
     let map = OnceMap::writer(&observer, "owners");
     assert!(map.claim(Raw(vec![3; 4]), 3).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_records_no_key_type() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let voter = cluster.voter(0);
+    open(voter).write(Wrapped(7_u32), 1).await.unwrap();
+
+    // This node could not record one.
+    let ticket = voter.ticket_for(TicketScope::read()).unwrap();
+    let builder = NetworkBuilder::from_ticket(ticket).simulated(cluster.net());
+    let reader = builder.start().await.unwrap();
+    assert_eq!(open::<u32>(&reader).get(&8).await, Ok(None));
+    assert_eq!(open(&reader).get(&Wrapped([8_u8; 4])).await, Ok(None));
 }
