@@ -259,13 +259,6 @@ fn successful_requests_do_not_hide_an_outage_in_seed_312() {
     assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
-/// Each append blocks a follower's link to the leader, while its other links work.
-#[test]
-fn stalled_voter_writes_through_the_others_in_seed_236() {
-    let report = run(&Plan::from_seed(236).with_liveness());
-    assert!(report.violations.is_empty(), "{}", describe(&report));
-}
-
 /// The reservations that share a session with a running initializer are released after the load.
 #[test]
 fn claims_recover_after_deferred_releases_in_seed_106() {

@@ -299,14 +299,10 @@ impl Sender {
 
     /// Returns whether this node is a voter that can take `body` to the leader itself. That
     /// excludes reads: they use its own state, which may lag, for example while its disk is
-    /// stalled. It also excludes a stalled voter, whose link to the leader may be the cause.
+    /// stalled.
     fn forwards_to_leader(&self, body: &RequestBody) -> bool {
-        let reaches_leader = |server: &Arc<Server>| {
-            let contact = *server.leader_contact().borrow();
-            contact.leader.is_some() && !contact.is_stalled
-        };
-        !matches!(body, RequestBody::Read { .. })
-            && self.server.as_ref().is_some_and(reaches_leader)
+        let has_leader = |server: &Arc<Server>| server.leader_contact().borrow().leader.is_some();
+        !matches!(body, RequestBody::Read { .. }) && self.server.as_ref().is_some_and(has_leader)
     }
 
     /// Returns the voters to try in one round: the local one, then the leader, then the others.
